@@ -9,6 +9,7 @@ A cluster makes no decisions: `harness/driver/worker.py` interprets errors, and 
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Any, Protocol
 
 import msgspec
@@ -237,6 +238,14 @@ class NodeEvent(msgspec.Struct, frozen=True):
 
 
 ClusterReport = Completion | FaultProgress | NodeEvent
+
+
+class RareEffect(StrEnum):
+    """See `harness/clusters/rare_effects.py`."""
+
+    TORN_RECORD = "a torn record"
+    FILE_CALL = "a new file call"
+    LOG_LINE = "a new log line"
 
 
 class UnsupportedFault(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
+from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.util.text import format_count, join_with_and
 
 
@@ -69,7 +70,8 @@ def _describe_unread_replicas(log: RunLog) -> Iterator[str]:
 
 
 def _describe_failing_operations(log: RunLog) -> Iterator[str]:
-    heal_ns = log.last_heal_ns
+    heals = (step for step in log.fault_steps if step.phase == FaultPhase.HEALED)
+    heal_ns = max((step.at for step in heals if not is_final_restart(log.fault_by_id(step.fault))), default=0)
     failures = Counter((op.workload, op.f) for op in log.failed if op.at_ns > heal_ns)
     succeeded = {(workload, f) for at_ns, workload, f, type_ in log.completions if type_ == "ok" and at_ns > heal_ns}
     for (workload, f), count in failures.items():

@@ -59,6 +59,15 @@ class PowerCutLosses(msgspec.Struct, frozen=True, omit_defaults=True):
     torn_paths: list[str] = []  # files that kept only a part of what was appended
 
 
+@make_struct_decoding_thread_safe
+class FileActivity(msgspec.Struct):
+    """The renames and truncations of a node, named as crash points, and whether a power cut has torn a record."""
+
+    calls: set[str] = set()  # of its current process
+    earlier_calls: set[str] = set()
+    was_torn: bool = False
+
+
 class DiskObservations(msgspec.Struct):
     """What the interception has learned about a store during a run."""
 
@@ -159,6 +168,10 @@ class Disks(Protocol):
         ...
 
     def sync_counts(self, node: str) -> SyncCounts: ...
+
+    def take_activity(self, node: str) -> FileActivity:
+        """Returns what has happened to the node's files since the last call."""
+        ...
 
     def check_readable(self, node: str) -> None:
         """Raises `HostError` if the node's files cannot be read. A simulated power cut needs copies of them."""

@@ -18,6 +18,7 @@ import msgspec
 from splitbrain.harness.disk.container_volumes import MountTable, read_mount_table
 from splitbrain.harness.disk.disk_fault_interface import (
     DiskObservations,
+    FileActivity,
     PowerCutLosses,
     SyncCounts,
     SyncFault,
@@ -187,6 +188,9 @@ class DiskDaemonClient:
 
     def sync_counts(self, node: str) -> SyncCounts:
         return msgspec.convert(self._call_daemon(node, "sync_counts"), SyncCounts)
+
+    def take_activity(self, node: str) -> FileActivity:
+        return msgspec.convert(self._call_daemon(node, "take_activity"), FileActivity)
 
     def check_readable(self, node: str) -> None:
         if node in self._inspection_errors:

@@ -21,8 +21,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.harness.disk.container_volumes import ContainerVolumes, MountTable
-from splitbrain.harness.disk.crash_points import CrashPointNamer
-from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses, SyncCounts, SyncFault, TrapSpec, TrapState
+from splitbrain.harness.disk.crash_points import SYSCALL_SIGNATURES, CrashPointNamer
+from splitbrain.harness.disk.disk_fault_interface import (
+    FileActivity,
+    PowerCutLosses,
+    SyncCounts,
+    SyncFault,
+    TrapSpec,
+    TrapState,
+)
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.file_changes import FileChanges
 from splitbrain.harness.disk.sync_syscalls import SyncEffect, SyncKind, find_data_synced_by_syscall
@@ -38,6 +45,9 @@ MAX_LAUNCHER_MESSAGE_BYTES = 4096
 # These errors mean that the caller was killed, or that the kernel will reject the call.
 HARMLESS_ERRNOS = frozenset({errno.ENOENT, errno.ESRCH, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})
 FSYNC_SYSCALLS = frozenset({"fsync", "fdatasync"})
+# These calls discard data. Naming all others too would slow the node down.
+ACTIVITY_SYSCALLS = frozenset(name for name, call in SYSCALL_SIGNATURES.items() if call.kind in {"rename", "truncate"})
+MAX_ACTIVITY_CALLS = 50
 
 
 class InterceptedSync(NamedTuple):
@@ -71,6 +81,7 @@ class NodeDisk:
         self._failed_count = 0
         self._delayed_count = 0
         self._volumes: ContainerVolumes | None = None
+        self._activity = FileActivity()
         self._namer = CrashPointNamer(data_folder)
         self._trap = CrashTrap(self._namer, self._handle_untrapped_call)
 
@@ -87,6 +98,7 @@ class NodeDisk:
         """
         self._volumes = None if mounts is None else ContainerVolumes(mounts)
         self._namer.set_volumes(self._volumes)
+        self._activity.earlier_calls, self._activity.calls = self._activity.earlier_calls | self._activity.calls, set()
         if pending_trap is not None:
             self.arm_trap(pending_trap)
         self._loop.set_reader(launcher_socket.fileno(), partial(self._receive_listener, launcher_socket))
@@ -128,6 +140,9 @@ class NodeDisk:
         with self._catch_tracking_errors():
             self._durable_state.end_sync_write(call.thread_id)
             self._changes.record_created_files(self._durable_state, call.thread_id)
+        is_activity = call.name in ACTIVITY_SYSCALLS and len(self._activity.calls) < MAX_ACTIVITY_CALLS
+        if is_activity and (point := self._namer.crash_point_of_call(listener, call)):
+            self._activity.calls.add(point)
         if call.name == "io_uring_setup":
             self._has_asked_for_io_uring = True
             listener.fail_call(call, errno.ENOSYS)
@@ -260,6 +275,10 @@ class NodeDisk:
     def sync_counts(self) -> SyncCounts:
         return SyncCounts(self._requested_count, self._failed_count, self._delayed_count, len(self._delayed_syncs))
 
+    def take_activity(self) -> FileActivity:
+        activity, self._activity = self._activity, FileActivity()
+        return activity
+
     def check_readable(self) -> None:
         for path in (self._data_folder, *self._data_folder.rglob("*")):
             if not os.access(path, os.R_OK) and path.exists():
@@ -287,6 +306,7 @@ class NodeDisk:
         )
         self._durable_state = DurableState(self._data_folder)
         self._durable_state.start_tracking()
+        self._activity.was_torn |= bool(losses.torn_paths)
         return losses
 
     def arm_trap(self, trap: dict[str, Any]) -> None:

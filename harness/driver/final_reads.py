@@ -136,15 +136,14 @@ def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
     return candidates[0] if candidates else None
 
 
-def run_final_reads(loop: LoopState, overdue_nodes: set[str]) -> None:
+def run_final_reads(loop: LoopState, reads: list[Op], overdue_nodes: set[str]) -> None:
     """Reads every key from every node at the end of the run. Retries failed reads until the recovery timeout.
 
     Does not wait for `overdue_nodes`, which have already been unavailable for a whole recovery timeout in
     `await_convergence`.
     """
-    reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
-    loop.log.final_read_count = len(reads)
+    loop.log.final_read_count = max(loop.log.final_read_count, len(reads))
     keys = {key for op in reads for key in op.list_keys()}
     loop.progress.print_message(
         f"the faults are over; reading {format_count(len(keys), 'key')} from {_name_read_nodes(loop)}"

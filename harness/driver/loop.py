@@ -14,6 +14,7 @@ are:
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `examination.py` | the final reads after a violation |
 | `final_phases.py` | what workloads do before and after the final reads |
+| `final_restart.py` | restarting all nodes after the final reads, and reading again |
 | `polling.py` | waiting for the cluster, and dispatching its reports |
 | `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
@@ -21,6 +22,7 @@ are:
 | `failover_load.py` | sending only reads during some failovers |
 | `inspection.py` | reading the changed keys (`changed_keys.py`) at nodes that have recovered |
 | `promotion.py` | letting such a node lead, if only leaders serve reads |
+| `follow_ups.py` | restarting a node after a rare effect |
 | `node_events.py` | recording elections, exits and broken invariants |
 """
 
@@ -41,6 +43,7 @@ from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_members import await_members
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
+from splitbrain.harness.driver.final_restart import run_final_restart
 from splitbrain.harness.driver.final_updates import await_final_updates
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.driver.inspection import Inspector
@@ -225,11 +228,13 @@ def run_all_test_phases(loop: LoopState) -> None:
         run_phases_before_final_reads(loop)
         _begin_final_phase(loop)
         if check_recovery(loop):
-            run_final_reads(loop, overdue_nodes)
+            run_final_reads(loop, loop.load.final_ops(), overdue_nodes)
+            final_results = loop.convergence_results or {}
             examine_disagreements(loop)
             run_phases_after_final_reads(loop)
             compare_replicas(loop)
             await_members(loop)
+            run_final_restart(loop, final_results)
         loop.log.completed = True
     finally:
         loop.recording.close()

@@ -12,6 +12,7 @@ from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.fault_timing import FaultTiming
+from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.frozen_reads import FrozenReadDetector
 from splitbrain.harness.driver.inspection import Inspector
 from splitbrain.harness.driver.recorder import Recording
@@ -77,6 +78,7 @@ class LoopState:
     frozen_reads: FrozenReadDetector = field(default_factory=FrozenReadDetector)
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     may_add_faults: bool = False  # Only a search may: replays and experiments must keep to their faults.
+    follow_ups: FollowUps | None = None
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None
     list_down_nodes: Callable[[Collection[str]], list[str]] = lambda _responders: []

@@ -26,6 +26,7 @@ from splitbrain.harness.faults.scheduling.rounds import repeat_faults
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.follow_ups import prepare_follow_ups
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.simenv.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.util.errors import UsageError
@@ -101,7 +102,7 @@ def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -
     elif capabilities.controls_environment:
         return _generate_chaos_with_environment(plan)
     else:
-        faults = plan_chaos_schedule(plan, search_history or SearchHistory())
+        faults = prepare_follow_ups(plan, plan_chaos_schedule(plan, search_history or SearchHistory()))
     return Scenario(plan, default_simulator_parameters(plan), faults, generator_version=GENERATOR_VERSION)
 
 

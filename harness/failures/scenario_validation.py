@@ -38,8 +38,14 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.failures.fault_times import has_fixed_times
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name, yield_names_to_custom_faults
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
+from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, ROUND_SUFFIX
-from splitbrain.harness.faults.scheduling.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
+from splitbrain.harness.faults.scheduling.triggers import (
+    CLIENT_EVENT_KINDS,
+    FINAL_READS_EVENT,
+    OWN_START_EVENT,
+    TRIGGERING_FAULT_PHASES,
+)
 from splitbrain.harness.faults.storage.rot import BIT_ROT, can_corrupt_arbitrary_file
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.topology import MULTI_NODE_TARGETS, SYMBOLIC_TARGETS
@@ -67,6 +73,7 @@ INTEGER_PARAMETER_RANGES = {
     "rate_ppm": (-1_000_000, 1_000_000_000),
     "times": (1, 1_000),
     "survives": (0, 2**31),
+    "torn_bytes": (0, MAX_INTEGER),
     "wall_ns": (-MAX_INTEGER, MAX_INTEGER),
 }
 PROBABILITY_CONDITIONS = frozenset({"late", "loss", "double"})
@@ -268,7 +275,8 @@ def _find_fault_problems(
         yield from _find_file_damage_problems(path, fault)
     if fault_type:
         yield from _find_type_specific_parameter_problems(f"{path}.parameters", fault, fault_type)
-    yield from _find_fault_time_problems(f"{path}.at", fault.at, nodes, fault_ids, TRIGGER_EVENTS)
+    start_events = TRIGGER_EVENTS | {FINAL_READS_EVENT} if fault_type is KILL else TRIGGER_EVENTS
+    yield from _find_fault_time_problems(f"{path}.at", fault.at, nodes, fault_ids, start_events)
     end_events = TRIGGER_EVENTS | {OWN_START_EVENT}
     yield from _find_fault_time_problems(f"{path}.until", fault.until, nodes, fault_ids, end_events)
 

@@ -27,6 +27,7 @@ from splitbrain.harness.reports.causes.suspects import Suspects
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.search.follow_ups import FOLLOWS_PARAMETER
 
 
 def rank_suspect_episodes(scenario: Scenario, run: RunFiles) -> list[Episode]:
@@ -72,11 +73,15 @@ def _keep_one_round(suspects: Sequence[Fault]) -> list[Fault]:
 
 
 def _is_same_episode(first: Fault, second: Fault) -> bool:
-    if first is second:
+    if first is second or _is_follow_up_of(first, second) or _is_follow_up_of(second, first):
         return True
     if is_scripted_fault(first) or is_scripted_fault(second):
         return False
     return max(map(scheduled_start_time_ns, (first, second))) <= min(map(scheduled_end_time_ns, (first, second)))
+
+
+def _is_follow_up_of(fault: Fault, earlier: Fault) -> bool:
+    return fault.parameters.get(FOLLOWS_PARAMETER) == earlier.id
 
 
 def _record_former_leaders(episode: Sequence[Fault], plan: Plan, run: RunFiles) -> Episode:

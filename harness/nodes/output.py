@@ -90,6 +90,9 @@ class NodeOutput:
         with self._lock:
             return self._earlier_spans + self._list_current_spans(self._read_file_sizes())
 
+    def is_current(self, span: OutputSpan) -> bool:
+        return span.start >= self._start_offsets[span.path.name]
+
     def _list_current_spans(self, sizes: Mapping[str, int]) -> list[OutputSpan]:
         exposure_offsets = next(iter(self._exposure_offsets.values()), sizes)
         spans = []

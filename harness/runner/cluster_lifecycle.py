@@ -41,6 +41,7 @@ from splitbrain.harness.runner.real_cluster_session import (
 from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.follow_ups import prepare_follow_ups
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -238,6 +239,7 @@ def _drop_unsupported_chaos_faults(
     faults = log.schedule
     if search_history is not None:
         faults = plan_chaos_schedule(log.plan, search_history, unsupported_types)
+        faults = prepare_follow_ups(log.plan, faults, unsupported_types)
     log.replace_schedule(faults, unsupported_types)
     if not log.schedule:
         log.add_infrastructure_error("none of the faults of this run works here")

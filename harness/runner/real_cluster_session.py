@@ -13,8 +13,10 @@ from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
+from splitbrain.harness.clusters.rare_effects import RareEffectDetector
 from splitbrain.harness.clusters.real_cluster import COMMAND_SECONDS, RealCluster
 from splitbrain.harness.clusters.shared_folders import format_shared_folder_warning
+from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.loop import run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.runner.cluster_session import SessionInputs
@@ -68,6 +70,9 @@ class RealClusterSession:
         loop.list_down_nodes = self.cluster.list_down_nodes
         loop.stop_restarting = self.cluster.stop_restarting
         loop.end_load = self.cluster.end_load
+        if loop.may_add_faults and loop.plan.varies_settings:
+            detector = RareEffectDetector(self.cluster.nodes, self.cluster.backend.disks)
+            loop.follow_ups = FollowUps(self._log, detector.take_effects, detector.count_syncs)
         admin = self.cluster.context.admin
         if admin.has_local_state:
             loop.read_replica = admin.fetch_local_state

@@ -36,7 +36,13 @@ OWN_START_EVENT = FaultPhase.INSTALLED.value
 # The stages of one fault that can start or end another fault. For example, a fault with the trigger `f3:healed` waits
 # until the fault f3 is healed.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
+# A kill with this trigger comes after the time for faults, so the scheduler leaves it to the run loop.
+FINAL_READS_EVENT = "final-reads"
 NO_TIME_LEFT = "earlier faults and the recovery from them took longer than planned, and no time was left"
+
+
+def is_final_restart(fault: Fault) -> bool:
+    return isinstance(fault.at, Trigger) and fault.at.on == FINAL_READS_EVENT
 
 
 class TriggerEvent(msgspec.Struct, frozen=True):
@@ -100,6 +106,7 @@ class FaultScheduler:
     """
 
     def __init__(self, schedule: Sequence[Fault], faults_end_ns: int) -> None:
+        schedule = [fault for fault in schedule if not is_final_restart(fault)]
         # `next_due_ns` is the earliest time at which a fault may need to start or end, unless an event comes first.
         self.next_due_ns = NEVER_NS
         self.active_faults: dict[str, Fault] = {}

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.disk.disk_fault_interface import SyncFault
+from splitbrain.harness.disk.disk_fault_interface import FileActivity, SyncFault
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 from tests.support.sampling import tiered_params
@@ -280,3 +280,19 @@ def test_death_of_a_disk_daemon_is_reported_with_its_exit_status(tmp_path: Path)
         disks.close()
     assert len(errors) == 1
     assert "the disk daemon of n1 has ended (exit status -9)" in str(errors[0])
+
+
+@pytest.mark.parametrize("torn_bytes, rest", [(0, b""), (2, b"lo"), (99, b"los")])
+def test_torn_append_and_truncation_are_reported_once(node, torn_bytes, rest):
+    log = node.data_folder / "log"
+    log.write_bytes(b"synced")
+    node.start_script("import os; os.truncate('log', 4); print(1)")
+    wait_until(lambda: node.output.stat().st_size)
+    node.kill()
+    node.disks.prepare_power_cut("n1")
+    with log.open("ab") as file:
+        file.write(b"lost")
+    node.disks.cut_power("n1", 0, torn_bytes=torn_bytes)
+    assert log.read_bytes() == b"sync" + rest
+    assert node.disks.take_activity("n1") == FileActivity({"truncate log"}, was_torn=bool(rest))
+    assert node.disks.take_activity("n1") == FileActivity()

@@ -1,0 +1,136 @@
+"""Kills all nodes after the final reads, and reads again: the first reads may have come from memory."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Mapping
+
+from splitbrain.harness.analysis.corrupted_nodes import list_damage_that_nodes_ran_with
+from splitbrain.harness.analysis.recovery import find_slow_recoveries
+from splitbrain.harness.analysis.run_log import find_nodes_with_unhealed_faults
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.config.user_workloads import workload_source_file
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.driver.examination import examine_disagreements
+from splitbrain.harness.driver.fault_injection import record_fault_phase_change
+from splitbrain.harness.driver.final_members import await_members
+from splitbrain.harness.driver.final_reads import (
+    compare_replicas,
+    may_return_stale_state,
+    run_final_reads,
+    send_to_every_node,
+)
+from splitbrain.harness.driver.frozen_reads import REGISTER_MODELS
+from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, RECOVERY_PROBE_KEY, LoopState, ReadId
+from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
+from splitbrain.harness.driver.polling import wait_before_retry
+from splitbrain.harness.driver.recovery import heal_all_faults
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.scheduling.triggers import is_final_restart
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.search.follow_ups import has_lasting_state
+from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import Op
+from splitbrain.workloads.load import Invocation
+
+# A correct leader may refuse reads, and a replica may lag, until the next update. So one is sent this often.
+PROBE_INTERVAL_NS = 3 * SECOND
+NO_PROBE = (
+    "after the final restart, reads did not return their earlier results in time\n"
+    "the store may have waited for an update; add the workload register or append, which can send one"
+)
+
+
+Results = Mapping[ReadId, set[str]]
+
+
+def run_final_restart(loop: LoopState, final_results: Results) -> None:
+    for fault in filter(is_final_restart, loop.log.schedule):
+        ops = loop.load.final_ops()
+        reads = [op for op in ops if has_lasting_state(op.workload) and WORKLOADS[op.workload].is_read(op.f, op.value)]
+        if reason := _find_obstacle(loop, reads, final_results):
+            skip = FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, {"reason": reason})
+            record_fault_phase_change(loop, skip)
+            loop.log.caveats.append(f"not tested: a restart after the final reads, since {reason}")
+        else:
+            _restart_and_read(loop, fault, reads, final_results)
+
+
+def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> str | None:
+    """A restart must not repair a failure, or turn an inconclusive run into a pass."""
+    log = loop.log
+    if log.findings or log.crash_times or loop.has_found_violation():
+        return "the run had failed already"
+    is_unavailable = log.unread_keys or log.unresponsive_nodes or log.down_nodes or log.recovery.stuck_workloads
+    if is_unavailable or log.abandoned_nodes or loop.has_unhealed_faults() or find_slow_recoveries(log):
+        return "the cluster had not recovered in time"
+    if len(log.schedule) > 1 and all(step.phase != FaultPhase.TOOK_EFFECT for step in log.fault_steps):
+        return "no other fault had taken effect"
+    if list_damage_that_nodes_ran_with(log, loop.elapsed_ns()):
+        return "a node had run with damaged files"
+    if not reads:
+        return "none of them can be repeated"
+    if loop.has_lasting_disagreement or any(len(final_results.get(ReadId.from_op(op), ())) > 1 for op in reads):
+        return "their results differed"
+    return None
+
+
+def _restart_and_read(loop: LoopState, fault: Fault, reads: list[Op], final_results: Results) -> None:
+    loop.progress.print_message("killing and restarting the nodes once more")
+    loop.unrecovered_faults.add(fault.id)
+    loop.cluster.inject(fault)
+    loop.cluster.heal(fault.id)
+    heal_all_faults(loop)
+    loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
+    stale = [op for op in reads if may_return_stale_state(op, loop.plan.promises)]
+    fresh = [op for op in reads if not may_return_stale_state(op, loop.plan.promises)]
+    unsettled = [] if loop.unhealed_nodes else _await_earlier_results(loop, [*stale, *fresh[:1]], final_results)
+    if unsettled and not any(_generate_probes(loop)):
+        loop.log.findings.append(Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, evidence=NO_PROBE))
+        fresh = unsettled = []
+    loop.served_final_reads.clear()
+    loop.convergence_results = {}
+    if due := [*fresh, *(op for op in unsettled if op not in fresh[:1])]:
+        run_final_reads(loop, due, set())
+        examine_disagreements(loop)
+    compare_replicas(loop)
+    await_members(loop)
+
+
+def _await_earlier_results(loop: LoopState, reads: list[Op], earlier: Results) -> list[Op]:
+    """Repeats each read until every node serves it, with its earlier result if it may be stale. Returns the others."""
+
+    def is_settled(op: Op) -> bool:
+        read = ReadId.from_op(op)
+        if any((read, node) not in loop.served_convergence_reads for node in loop.nodes_expected_to_serve()):
+            return False
+        return results.get(read) == earlier.get(read) or not may_return_stale_state(op, loop.plan.promises)
+
+    deadline_ns = loop.new_recovery_deadline()
+    probes, probed_ns = _generate_probes(loop), loop.cluster.now()
+    while reads and loop.can_wait_until(deadline_ns):
+        results = loop.convergence_results = {}
+        loop.served_convergence_reads.clear()
+        loop.is_final_phase = False
+        send_to_every_node(loop, reads, deadline_ns)
+        loop.is_final_phase = True
+        reads = [op for op in reads if not is_settled(op)]
+        is_probe_due = loop.cluster.now() - probed_ns >= PROBE_INTERVAL_NS * loop.log.time_scale
+        if reads and is_probe_due and loop.idle_workers and (probe := next(probes, None)):
+            probed_ns = loop.cluster.now()
+            invoke_operation(
+                loop, Invocation(probe, ANY_IDLE_WORKER, loop.plan.operation_timeout_ms, FINAL_ATTEMPT_TIMEOUT_MS)
+            )
+        if reads:
+            wait_before_retry(loop, deadline_ns)
+    return reads
+
+
+def _generate_probes(loop: LoopState) -> Iterator[Op]:
+    """Yields updates of a key that no final read covers, if some workload can have one."""
+    for name in loop.plan.workloads:
+        workload = WORKLOADS[name]
+        if workload.model in {*REGISTER_MODELS, "append"} and not workload.key and not workload_source_file(name):
+            for number in itertools.count(1):
+                yield Op(name, workload.update, RECOVERY_PROBE_KEY, workload.value(number))

@@ -1,0 +1,79 @@
+"""Decides when chaos restarts a node after a rare effect: once it has written more, and before the next episode.
+
+A later restart may find nothing, since the node's next snapshot replaces its files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
+from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
+from splitbrain.harness.cluster import Fault, RareEffect
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.search.follow_ups import build_follow_up, is_follow_up, list_restartable_roles
+from splitbrain.harness.util.units import NEVER_NS, SECOND
+
+MIN_SYNCS = 3
+# These are scaled up for slow stores.
+MAX_WORK_NS = SECOND  # Some nodes never sync.
+INTERVALS_NS = {
+    RareEffect.TORN_RECORD: 10 * SECOND,
+    RareEffect.FILE_CALL: 30 * SECOND,
+    RareEffect.LOG_LINE: 30 * SECOND,
+}
+
+
+class _Pending(NamedTuple):
+    node: str
+    effect: RareEffect
+    sync_count: int
+    deadline_ns: int
+
+
+class FollowUps:
+    def __init__(
+        self, log: RunLog, take_effects: Callable[[], list[tuple[str, RareEffect]]], count_syncs: Callable[[str], int]
+    ) -> None:
+        self._log, self._take_effects, self._count_syncs = log, take_effects, count_syncs
+        roles = list_restartable_roles(log.plan, log.unsupported_fault_types)
+        self._nodes = {node for role in roles for node in role.nodes}
+        self._allowed_from_ns = dict.fromkeys(RareEffect, 0)
+        self._last_fault_id: str | None = None
+        self._pending: _Pending | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._pending is not None
+
+    def take_due_kill(self, now_ns: int) -> Fault | None:
+        """Call this between episodes. While `is_waiting`, the next episode has to wait too."""
+        steps = reversed(self._log.fault_steps)
+        fault_id = next((step.fault for step in steps if step.phase == FaultPhase.HEAL_CONFIRMED), "")
+        if self._nodes and fault_id != self._last_fault_id:
+            self._last_fault_id, effects = fault_id, self._take_effects()
+            if fault_id and not is_follow_up(self._log.fault_by_id(fault_id)):
+                self._pending = self._pending or self._choose(effects, now_ns)
+        pending = self._pending
+        if pending is None or (now_ns < pending.deadline_ns and self._count_syncs(pending.node) < pending.sync_count):
+            return None
+        self._pending = None
+        return build_follow_up(self._log.plan, pending.node, fault_id, pending.effect.value, now_ns)
+
+    def _choose(self, effects: list[tuple[str, RareEffect]], now_ns: int) -> _Pending | None:
+        log = self._log
+        deadline_ns = now_ns + round(MAX_WORK_NS * log.time_scale)
+        if deadline_ns >= log.faults_end_ns or log.abandoned_nodes or find_nodes_with_unhealed_faults(log, ()):
+            return None
+        nodes = self._nodes - find_corrupted_nodes(log)
+        allowed = [
+            (node, effect) for node, effect in effects if node in nodes and now_ns >= self._allowed_from_ns[effect]
+        ]
+        if not allowed:
+            return None
+        # A follower's restart costs no election.
+        leaders = {log.leader_before(NEVER_NS, role)[1] for role in log.plan.topology.roles_with_leader}
+        node, effect = min(allowed, key=lambda each: (each[1] is not RareEffect.TORN_RECORD, each[0] in leaders))
+        self._allowed_from_ns[effect] = now_ns + round(INTERVALS_NS[effect] * log.time_scale)
+        return _Pending(node, effect, self._count_syncs(node) + MIN_SYNCS, deadline_ns)
