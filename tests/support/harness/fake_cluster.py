@@ -73,6 +73,9 @@ class FakeCluster:
     def list_down_nodes(self, _responders):
         return []
 
+    def end_load(self) -> None:
+        """Does nothing, because no fake fault waits for the load."""
+
     def stop_restarting(self, node: str) -> None:
         self.node_exit_at_ns = None
 
