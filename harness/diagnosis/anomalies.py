@@ -37,6 +37,7 @@ class AnomalyType(msgspec.Struct, frozen=True):
     follows_from: tuple[str, ...] = ()  # what can explain it within a run, if evidence links the two
     shows_as: tuple[str, ...] = ()  # the rules or checks that notice it if its simulated run is replayed on real nodes
     is_damage: bool = False  # The data stays wrong.
+    dates_from_update: bool = False  # Only what had shown before the update was sent can explain it.
     is_wrong_read: bool = False  # A single read is wrong, in the first transaction of the counterexample.
     shows_name: bool = True  # Messages add the name to the phrase, so that it can be looked up.
 
@@ -63,7 +64,9 @@ _IGNORED_CAS = tuple(f"{ordered.CONDITION_IGNORED}/{request}" for request in CAS
 _CONDITIONAL_PUTS = (*CAS_REQUESTS, "put:if-absent", "put:if-exists", "transaction:if-absent", "transaction:if-exists")
 
 _OF_ANY_WORKLOAD = (
-    AnomalyType(rules.LOST, "an update was lost", is_damage=True, follows_from=(rules.DIVERGED,)),
+    AnomalyType(
+        rules.LOST, "an update was lost", is_damage=True, dates_from_update=True, follows_from=(rules.DIVERGED,)
+    ),
     AnomalyType(
         f"{rules.LOST}/{AFTER_CRASH}",
         "an update was lost after a node had gone down",

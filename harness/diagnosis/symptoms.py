@@ -64,25 +64,25 @@ def _explain(violations: Sequence[Finding], facts: RunFacts) -> dict[Finding, Fi
 
 
 def _rank(finding: Finding) -> tuple[int, int, int, str]:
-    """Puts causes first. A loss and a divergence can each follow from the other, so time decides between them.
-
-    The divergence comes first only if it had shown before the lost update was sent.
-    """
+    """Puts causes first. Time decides between anomalies that can each follow from the other."""
     signature = compute_finding_signature(finding)
-    if _get_rule(signature) == rules.LOST:
-        return 0, 0, finding.window_ns[0] if finding.window_ns else 0, signature
-    if _get_rule(signature) == rules.DIVERGED:
-        return 0, 0, get_time_ns(finding), signature
-    role_width = len(EXPLAINED_ROLES.get(finding.part, ())) if finding.part else len(EXPLAINED_ROLES)
-    return _measure_depth(get_anomaly_type(signature).name), -role_width, get_time_ns(finding), signature
+    at_ns = get_time_ns(finding)
+    if get_anomaly_type(_get_rule(signature)).dates_from_update:
+        at_ns = finding.window_ns[0] if finding.window_ns else 0
+    return _measure_depth(get_anomaly_type(signature).name), _measure_role_depth(finding.part), at_ns, signature
 
 
 @cache
 def _measure_depth(name: str) -> int:
-    """Returns the length of the longest chain of anomalies from which this one can follow."""
-    if name == rules.LOST:
-        return 0
-    return max((1 + _measure_depth(cause) for cause in get_anomaly_type(name).follows_from if cause != name), default=0)
+    """Returns the length of the longest chain of anomalies from which this one can follow, but not the reverse."""
+    causes = map(get_anomaly_type, get_anomaly_type(name).follows_from)
+    return max(
+        (1 + _measure_depth(each.name) for each in causes if _get_rule(name) not in each.follows_from), default=0
+    )
+
+
+def _measure_role_depth(role: str) -> int:
+    return max((1 + _measure_role_depth(wider) for wider, roles in EXPLAINED_ROLES.items() if role in roles), default=0)
 
 
 def _choose_examples(anomalies: Iterable[Finding]) -> list[Finding]:
