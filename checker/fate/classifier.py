@@ -26,6 +26,7 @@ _OPS_PER_BUDGET_SECOND = 4_000
 LOSSES = frozenset({Anomaly.LOST, Anomaly.RESURRECTED})
 LASTING = LOSSES | {Anomaly.DIVERGED, Anomaly.VANISHED}
 _RANKS = {anomaly: rank for rank, anomaly in enumerate(Anomaly)}
+_UNOBSERVED = "; {} acknowledged or showed it, but served no read of the key after the wrong response"
 _FORK_PHRASES = {
     "read": "A response has another update in its place",
     "append": "A read shows a later append on a value without it",
@@ -121,7 +122,7 @@ def _write_reason(ground: Ground, absence: Absence, unobserved: str) -> str:
         holders=" and ".join(absence.unasked_holders),
         fork=_FORK_PHRASES.get(first.f, f"A later {first.f} that required the older value was acknowledged"),
         final_reads="The last final reads lack it" if was_in_final_read else "No final read has it",
-        unobserved=unobserved and f"; {unobserved} acknowledged or showed it, and served no further read",
+        unobserved=unobserved and _UNOBSERVED.format(unobserved),
         relapse=", but none after the last miss, so it may also have been lost" if is_missed_again else "",
     )
 

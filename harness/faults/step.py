@@ -14,6 +14,11 @@ import msgspec
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard
 from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.units import MILLISECOND
+
+RECORDING_DELAY_NS = 100 * MILLISECOND  # how far a step's recorded start and end may be from the real ones
+FOLLOW_UP_SUFFIX = "-follow-up"
+FINAL_RESTART_ID = "final-restart"
 
 
 class Effect(StrEnum):
@@ -55,6 +60,11 @@ class FaultStep(msgspec.Struct, frozen=True):
     @property
     def takes_nodes_down(self) -> bool:
         return self.effect in {Effect.KILL, Effect.POWER_CUT}
+
+    @property
+    def is_follow_up(self) -> bool:
+        """Returns whether chaos restarted the nodes only to expose earlier damage."""
+        return FOLLOW_UP_SUFFIX in self.fault_id or self.fault_id.startswith(FINAL_RESTART_ID)
 
     @property
     def has_lost_data(self) -> bool:

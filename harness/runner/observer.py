@@ -21,7 +21,7 @@ from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_firs
 from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
-from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.faults.step import RECORDING_DELAY_NS, FaultStep
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
@@ -29,12 +29,11 @@ from splitbrain.harness.runner.result_files import list_violation_timeline_lines
 from splitbrain.harness.search.fault_conditions import list_step_conditions
 from splitbrain.harness.search.request_coverage import list_sent_requests
 from splitbrain.harness.search.run_record import SuspectFault
-from splitbrain.harness.util.units import MILLISECOND, NEVER_NS
+from splitbrain.harness.util.units import NEVER_NS
 
 logger = logging.getLogger("splitbrain")
 
 MAX_SUSPECT_STEPS = 3
-RECORDING_DELAY_NS = 100 * MILLISECOND  # A step can have its effect a little before it is recorded.
 
 
 def observe_run(

@@ -203,7 +203,7 @@ def test_fate_tells_the_story_of_the_value() -> None:
     fate = find_fate("append", "1a1 3r[] 1a2 1r[1,2] 3r[1,2] 1a9? 2r[1] 2a3 1R[1,3]")
     assert fate.headline == "Lost update: the append of 2 on key k was acknowledged by n1, and is gone at n1"
     assert list_fate_lines(fate) == [
-        "No final read has it; n3 acknowledged or showed it, and served no further read.",
+        "No final read has it; n3 acknowledged or showed it, but served no read of the key after the wrong response.",
         "earlier wrong response: read [] (n3, at event 3)",
         "update: append of 2 (n1, at event 5)",
         "last good response: read [1 2] (n3, at event 9)",
@@ -246,7 +246,7 @@ def test_mere_reads_prove_no_loss_if_they_may_lag() -> None:
 
 def test_loss_names_a_holder_that_was_not_observed() -> None:
     assert find_fate("register", "1w1 1w2 2R1").reason.endswith(
-        "n1 acknowledged or showed it, and served no further read."
+        "n1 acknowledged or showed it, but served no read of the key after the wrong response."
     )
     assert find_fate("register", "1w1 1w2 2R1 1R1").reason == "No final read has it."
 

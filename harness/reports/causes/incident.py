@@ -21,7 +21,7 @@ from splitbrain.harness.reports.counterexample import (
     get_result,
     list_counterexample_operations,
 )
-from splitbrain.harness.reports.leader_history import find_latest_election
+from splitbrain.harness.reports.leader_history import MAX_POLL_DELAY_NS, find_latest_election
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.reports.text.operations import was_refused
@@ -153,14 +153,16 @@ def _build_response_incident(run: RunFiles, finding: Finding | None, wrong: Reco
 
 
 def _find_writer(run: RunFiles, incident: Incident) -> str:
-    """An extra effect can come from any attempt. That at the leader is more suspect than the last one."""
+    """An extra effect can come from any attempt. The first at a leader is more suspect than the last one."""
     update = incident.update
     if update is None:
         return ""
     if incident.symptom is Symptom.EXTRA_EFFECT and update.completion:
-        election = find_latest_election(run, update.start_ns, run.role_of(update.node))
-        if election and any(attempt.get("node") == election.node for attempt in update.completion.attempts):
-            return election.node
+        times_ns = (update.start_ns, update.start_ns + MAX_POLL_DELAY_NS)
+        elections = (find_latest_election(run, at_ns, run.role_of(update.node)) for at_ns in times_ns)
+        leaders = {election.node for election in elections if election}
+        tried = (str(attempt.get("node")) for attempt in update.completion.attempts)
+        return next((node for node in tried if node in leaders), update.node)
     return update.node
 
 

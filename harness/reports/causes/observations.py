@@ -8,12 +8,11 @@ from typing import Any, NamedTuple
 from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
-from splitbrain.harness.faults.step import Effect, FaultStep, format_clause
+from splitbrain.harness.faults.step import RECORDING_DELAY_NS, Effect, FaultStep, format_clause
 from splitbrain.harness.nodes.crash_kinds import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name
-from splitbrain.harness.reports.causes.suspects import RECORDING_DELAY_NS
 from splitbrain.harness.reports.causes.window import Window
 from splitbrain.harness.reports.counterexample import describe_list_difference, find_wrong_response
 from splitbrain.harness.reports.leader_history import find_latest_election, list_claimed_leaderships
@@ -210,7 +209,7 @@ def _name_request(operation: RecordedOperation, fate: Fate | None) -> str:
 def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: Sequence[FaultStep]) -> str:
     """Says what was in force at the node throughout an operation, or what interrupted it."""
     node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
-    in_force = [step for step in steps if step.spans(start_ns, end_ns)]
+    in_force = [step for step in steps if step.spans(start_ns - RECORDING_DELAY_NS, end_ns)]
     if not operation.is_read and any(step.effect is Effect.DISK_ERROR and node in step.nodes for step in in_force):
         return " while its syncs failed"
     cut_peers = {peer for step in in_force if step.effect is Effect.CUT_OFF for peer in step.list_affected_peers(node)}

@@ -30,7 +30,7 @@ from splitbrain.harness.reports.causes.observations import (
     list_observations,
     summarize_end_state,
 )
-from splitbrain.harness.reports.causes.suspects import RECOVERY_NS, Reach, Suspects, is_file_named, list_suspect_steps
+from splitbrain.harness.reports.causes.suspects import Reach, Suspects, is_file_named, list_suspect_steps
 from splitbrain.harness.reports.causes.window import Window
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -39,7 +39,7 @@ from splitbrain.harness.reports.text.sentences import capitalize_sentence
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-MAX_TOLD_STEPS = 3
+MAX_TOLD_STEPS = 4
 MAX_OTHER_FAILURES = 2
 MAX_NAMED_FILES = 2
 
@@ -105,21 +105,8 @@ def _build_log_query(
 
 
 def _select_told_steps(suspects: Suspects, steps: Sequence[FaultStep]) -> list[FaultStep]:
-    """Returns the most suspect step, those that came with it, and direct hits since. Bystanders are left out."""
-    steps = [step for step in steps if suspects.find_reach(step) is not Reach.BYSTANDER]
-    if not steps:
-        return []
-    first, window = steps[0], suspects.window
-    period = (first.start_ns - RECOVERY_NS, window.end_ns if first.end_ns is None else first.end_ns)
-    told = [first]
-    for step in steps[1:]:
-        if suspects.find_reach(step) is Reach.DIRECT:
-            is_told = step.overlaps(min(period[0], window.focus_ns[0]), window.end_ns)
-        else:
-            is_told = step.overlaps(*period) and step.overlaps(window.start_ns, window.end_ns)
-        if is_told:
-            told.append(step)
-    return told[:MAX_TOLD_STEPS]
+    first = next((step for step in steps if suspects.find_reach(step) is not Reach.BYSTANDER), None)
+    return [first, *suspects.list_companions(first)][:MAX_TOLD_STEPS] if first else []
 
 
 def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep], forwarders: Sequence[str]) -> list[str]:

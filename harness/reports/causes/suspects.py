@@ -1,7 +1,8 @@
-"""Selects the steps of faults in a violation's window (`window.py`), and puts the closest hit first.
+"""Selects the steps of faults in a violation's window (`window.py`), and puts the most suspect first.
 
-A step is closer if it hit the node that went wrong more directly (`Reach`), or else nearer to the window's focus. Of
-equally direct steps that came together, the most harmful goes first.
+The closest hit is the step that hit the node that went wrong most directly (`Reach`), nearest to the window's focus.
+Its *episode* is the steps that came with it. Of those, one that can do such damage by itself goes first (`Harm`).
+Otherwise the nearest does, and then the earliest, because later steps tend only to expose the damage.
 
 This order is a guess from observations. Only an experiment (`experiment.py`) shows a cause, and it overrules the order.
 """
@@ -9,12 +10,13 @@ This order is a guess from observations. Only an experiment (`experiment.py`) sh
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from enum import IntEnum, auto
+from functools import partial
 from pathlib import PurePath
 
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
-from splitbrain.harness.faults.step import Effect, FaultStep
+from splitbrain.harness.faults.step import RECORDING_DELAY_NS, Effect, FaultStep
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import (
@@ -28,11 +30,9 @@ from splitbrain.harness.reports.causes.window import find_window
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.harness.util.units import SECOND
 
 RECOVERY_NS = SECOND  # For this long after a step, its nodes are taken to be still starting or catching up.
-REPLICATION_NS = 200 * MILLISECOND  # For this long after its acknowledgement, an update may still be on its way.
-RECORDING_DELAY_NS = 100 * MILLISECOND  # A resumed node may respond before the end of its pause is recorded.
 
 
 class Harm(IntEnum):
@@ -57,6 +57,12 @@ HARM_BY_EFFECT = {
     Effect.CUT_OFF: Harm.ABSENCE,
     Effect.ADMIN: Harm.INTERVENTION,
     Effect.CLOCK: Harm.INTERVENTION,
+}
+# From this harm on, no direct hit is likelier than another to cause the symptom.
+ORDINARY_HARM = {
+    Symptom.WRONG_STATE: Harm.RESTART,
+    Symptom.STALE_READ: Harm.DATA_LOSS,
+    Symptom.EXTRA_EFFECT: Harm.RESTART,
 }
 CLUSTER_WIDE = frozenset({Effect.ADMIN, Effect.CUSTOM})
 
@@ -103,10 +109,20 @@ class Suspects:
 
     def list_in_window(self) -> list[FaultStep]:
         """Returns the most suspect step first."""
-        by_reach: dict[Reach, list[FaultStep]] = {reach: [] for reach in Reach}
-        for step in filter(self._is_in_window, self._steps):
-            by_reach[self.find_reach(step)].append(step)
-        ordered = [step for steps in by_reach.values() for step in self._order_by_time(steps)]
+        reaches = [(self.find_reach(step), step) for step in self._steps if self._is_in_window(step)]
+        reaches.sort(key=lambda pair: (pair[0], self._measure_distance_ns(pair[1]), _rate_harm(pair[1])))
+        ordered: list[FaultStep] = []
+        while reaches:
+            best, closest = reaches[0]
+            episode = [
+                step
+                for reach, step in reaches
+                if (reach is best and self._has_come_with(step, closest)) or self._has_prepared(step, closest)
+            ]
+            if closest.is_follow_up:
+                episode += [step for step in self._list_exposed(closest) if step not in (*ordered, *episode)]
+            ordered += sorted(episode, key=partial(self._rank_in_episode, best))
+            reaches = [(reach, step) for reach, step in reaches if step not in episode]
         return sorted(ordered, key=lambda step: step.fault_id not in self._sufficient_ids)
 
     def list_earlier(self) -> list[FaultStep]:
@@ -114,26 +130,57 @@ class Suspects:
         earlier = [step for step in reversed(self._steps) if not self._is_in_window(step)]
         return [step for step in earlier if step.effect in CLUSTER_WIDE or self._list_disrupted(step) & self._victims]
 
+    def list_companions(self, first: FaultStep) -> list[FaultStep]:
+        """Returns the rest of the story: what `first` exposed, what came with it, and direct hits since."""
+        window = self.window
+        period = (first.start_ns - RECOVERY_NS, window.end_ns if first.end_ns is None else first.end_ns)
+        # A node whose restart set the stage, such as a voter, need not be involved in any other way.
+        restarts = [step for step in self._steps if step.fault_id == first.fault_id and step.takes_nodes_down]
+        stage = [step for step in restarts if step.start_ns < first.start_ns][-1:]
+        direct, others = [], []
+        for step in self.list_in_window():
+            reach = self.find_reach(step)
+            if reach is Reach.DIRECT and step.overlaps(min(period[0], window.focus_ns[0]), window.end_ns):
+                direct.append(step)
+            elif reach < Reach.BYSTANDER and step.overlaps(*period) and step.overlaps(window.start_ns, window.end_ns):
+                others.append(step)
+        steps = [first, *self._list_exposed(first), *stage, *direct, *others]
+        return [step for index, step in enumerate(steps) if step not in steps[:index]][1:]
+
+    def _list_exposed(self, restart: FaultStep) -> list[FaultStep]:
+        """Returns the losses of data after which this is the first restart of a node that went wrong."""
+        nodes = self._victims.intersection(restart.nodes if restart.takes_nodes_down else ())
+        earlier = [step for step in self._steps if step.takes_nodes_down and step.start_ns < restart.start_ns]
+        latest = {node: step for step in earlier for node in step.nodes}
+        return [step for step in earlier if any(step.lost_files.get(node) and latest[node] is step for node in nodes)]
+
     def find_reach(self, step: FaultStep) -> Reach:
-        run, incident, update = self._run, self._incident, self._incident.update
+        incident, window, update = self._incident, self.window, self._incident.update
         if self._has_left_a_trace(step):
             return Reach.DIRECT
-        elections = (find_latest_election(run, step.start_ns, role) for role in self._roles)
-        involved = {*self._victims, incident.writer, *(election.node for election in elections if election)}
-        disrupted = self._list_disrupted(step) if step.overlaps(self.window.start_ns, self.window.end_ns) else set()
+        disrupted = self._list_disrupted(step) if step.overlaps(window.start_ns, window.end_ns) else set()
         at_ns = update.last_event_ns if update and incident.symptom is not Symptom.EXTRA_EFFECT else None
-        if at_ns is not None and not step.overlaps(at_ns, self.window.end_ns):
+        if at_ns is not None and not step.overlaps(at_ns, window.end_ns):
             disrupted.discard(incident.writer)  # It acknowledged the update afterwards.
         # Once an update has arrived, a pause or a partition cannot erase it.
         is_too_mild = at_ns is not None and incident.symptom is Symptom.WRONG_STATE and _rate_harm(step) is Harm.ABSENCE
         if disrupted & self._victims and not is_too_mild:
             return Reach.DIRECT
-        if disrupted & involved or list_unreachable_required_peers(run, incident.witness, disrupted):
-            is_on_its_way = at_ns is not None and step.start_ns <= at_ns + REPLICATION_NS
-            return Reach.DIRECT if is_on_its_way else Reach.INDIRECT
+        has_hit_majority = bool(list_unreachable_required_peers(self._run, incident.witness, disrupted))
+        if window.arrival_ns is not None and step.start_ns <= window.arrival_ns:
+            carriers = self._list_involved(window.arrival_ns)
+            if has_hit_majority or disrupted & carriers:
+                return Reach.DIRECT
+        involved = self._list_involved(step.start_ns)
+        if has_hit_majority or disrupted & involved:
+            return Reach.INDIRECT
         if involved.intersection(step.nodes) or step.effect in CLUSTER_WIDE or step.fault_id in self._sufficient_ids:
             return Reach.MILD
         return Reach.BYSTANDER
+
+    def _list_involved(self, at_ns: int) -> set[str]:
+        elections = (find_latest_election(self._run, at_ns, role) for role in self._roles)
+        return {*self._victims, self._incident.writer, *(election.node for election in elections if election)}
 
     def _can_matter(self, step: FaultStep) -> bool:
         wrong, end_ns = self._incident.first_wrong, self.window.end_ns
@@ -166,22 +213,25 @@ class Suspects:
         cut_off = {node for node in nodes if list_unreachable_required_peers(run, node, step.list_affected_peers(node))}
         return cut_off | {node for node in step.nodes if (writer, node) in step.links}
 
-    def _order_by_time(self, steps: Sequence[FaultStep]) -> Iterator[FaultStep]:
-        remaining = sorted(steps, key=lambda step: (not self._has_left_a_trace(step), self._measure_distance_ns(step)))
-        while remaining:
-            nearest = remaining[0]
-            end_ns = self.window.end_ns if nearest.end_ns is None else nearest.end_ns
-            period = (nearest.start_ns - RECOVERY_NS, end_ns + RECOVERY_NS)
-            together, later = [nearest], []
-            for step in remaining[1:]:
-                if step.fault_id == nearest.fault_id or step.overlaps(*period) or not self._measure_distance_ns(step):
-                    together.append(step)
-                else:
-                    later.append(step)
-            yield from sorted(together, key=lambda step: (not self._has_left_a_trace(step), _rate_harm(step)))
-            remaining = later
+    def _has_come_with(self, step: FaultStep, closest: FaultStep) -> bool:
+        end_ns = self.window.end_ns if closest.end_ns is None else closest.end_ns
+        is_adjacent = step.overlaps(closest.start_ns - RECOVERY_NS, end_ns + RECOVERY_NS)
+        return is_adjacent or step.fault_id == closest.fault_id or self._measure_distance_ns(step) == 0
+
+    def _has_prepared(self, step: FaultStep, closest: FaultStep) -> bool:
+        """A mild step is no mere noise if the same fault aimed it at the node that went wrong, and left it in force."""
+        is_aimed = not self._victims.isdisjoint(step.nodes) and not set(self._run.nodes) <= set(step.nodes)
+        return is_aimed and step.fault_id == closest.fault_id and step.spans(closest.start_ns, closest.start_ns)
+
+    def _rank_in_episode(self, reach: Reach, step: FaultStep) -> tuple[bool, Harm, int, int]:
+        harm = _rate_harm(step)
+        if reach is Reach.DIRECT:
+            harm = min(harm, ORDINARY_HARM.get(self._incident.symptom, harm))
+        return not self._has_left_a_trace(step), harm, self._measure_distance_ns(step), step.start_ns
 
     def _measure_distance_ns(self, step: FaultStep) -> int:
+        if self._has_left_a_trace(step):
+            return 0
         start_ns, end_ns = self.window.focus_ns
         return max(0, step.start_ns - end_ns, 0 if step.end_ns is None else start_ns - step.end_ns)
 

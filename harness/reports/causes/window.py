@@ -26,11 +26,13 @@ from splitbrain.harness.faults.step import FaultStep
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
+from splitbrain.harness.reports.leader_history import MAX_POLL_DELAY_NS
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 ONSET_CONTEXT_NS = SECOND
+REPLICATION_NS = 200 * MILLISECOND  # For this long after its acknowledgement, an update may still be on its way.
 
 
 class Window(NamedTuple):
@@ -38,6 +40,7 @@ class Window(NamedTuple):
     end_ns: int
     focus_ns: tuple[int, int]
     last_right: RecordedOperation | None = None  # the response with the value that opens the window, if one does
+    arrival_ns: int | None = None  # Until then, a step could keep the update from the nodes that went wrong.
 
 
 def find_window(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> Window:
@@ -51,11 +54,13 @@ def find_window(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -
     last_right = _find_last_right_response(run, incident)
     start_ns = last_right.start_ns if last_right else incident.start_ns
     opening = last_right or incident.update
+    is_missing = incident.symptom is not Symptom.EXTRA_EFFECT
+    arrival_ns = incident.update.last_event_ns + REPLICATION_NS if incident.update and is_missing else None
     if incident.symptom in {Symptom.STALE_READ, Symptom.WATCH}:
-        return Window(start_ns, end_ns, (end_ns, end_ns), last_right)
+        return Window(start_ns, end_ns, (end_ns, end_ns), last_right, arrival_ns)
     if incident.symptom is Symptom.WRONG_STATE and _was_lost_in_place(run, incident, start_ns):
         return Window(start_ns, end_ns, (start_ns, end_ns), last_right)
-    return Window(start_ns, end_ns, (start_ns, opening.last_event_ns if opening else start_ns), last_right)
+    return Window(start_ns, end_ns, (start_ns, opening.last_event_ns if opening else start_ns), last_right, arrival_ns)
 
 
 def _was_lost_in_place(run: RunFiles, incident: Incident, start_ns: int) -> bool:
@@ -64,7 +69,8 @@ def _was_lost_in_place(run: RunFiles, incident: Incident, start_ns: int) -> bool
     elections = list_elections(run, role)
     if not elections:
         return bool(list_backend_nodes(run)) or sum(run.role_of(node) == role for node in run.nodes) == 1
-    leaders = {election.node for election in elections if start_ns < election.start_ns < incident.end_ns}
+    noticed_ns = incident.end_ns + MAX_POLL_DELAY_NS
+    leaders = {election.node for election in elections if start_ns < election.start_ns < noticed_ns}
     return incident.writer in incident.list_wrong_nodes() and leaders <= {incident.writer}
 
 

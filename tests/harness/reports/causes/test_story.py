@@ -5,6 +5,7 @@ import pytest
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
+from splitbrain.harness.faults.step import FINAL_RESTART_ID, FOLLOW_UP_SUFFIX, Effect
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
 from splitbrain.harness.reports.causes.story import tell_story
@@ -71,6 +72,7 @@ def test_story_leads_with_the_suspect_and_then_follows_the_time(load):
         pytest.param(power_cut(2.1, n2=["wal"], n3=["wal"]), kill("n1", 2.05), id="the replicas lost data"),
         pytest.param(kill("n2", 1.9), kill("n1", 2.1), id="the witness missed the update"),
         pytest.param(kill("n2", 5), power_cut(1.2, n1=["wal"]), id="the power cut came too early"),
+        pytest.param(isolation("n2", 1.5, 3), kill("n2", 3.5), id="the restart only exposed the damage"),
     ],
 )
 def test_step_is_chosen_by_its_effect(load, suspect, other):
@@ -110,9 +112,10 @@ def test_leader_that_is_paused_while_its_response_is_on_the_way_has_not_been_dep
     assert "2.010 s: n1 (leader when the request was sent) acknowledged write 2." in story.lines
 
 
-def test_duplicate_is_traced_to_the_attempt_at_the_leader(load):
+@pytest.mark.parametrize("leaders", [[(0, "n1")], [(0, "n2"), (2.05, "n1")]])
+def test_duplicate_is_traced_to_the_attempt_at_the_leader(load, leaders):
     operations = [(2.0, 4.0, "append", 1, 1, "n2"), (5.0, 5.01, "read", None, [1, 1], "n3")]
-    run = load(operations, isolation("n2", 1.5, 2.5), isolation("n1", 2.1, 4), leaders=[(0, "n1")], model="append")
+    run = load(operations, isolation("n2", 1.5, 2.5), isolation("n1", 2.1, 4), leaders=leaders, model="append")
     run.operations[0].completion.attempts = [{"node": "n1", "error": "not the leader"}, {"node": "n2"}]
     story = tell_story(run)
     assert (story.nodes[0], story.told_steps[0].start_ns) == ("n1", 2.1 * SECOND)
@@ -199,6 +202,7 @@ def test_experiment_overrules_the_ranking(load):
     "partition, is_stated",
     [
         (isolation("n1", 2, 4), True),
+        (isolation("n1", 3.095, 4), False),  # It may not have been installed yet.
         (isolation("n1", 3.105, 4), False),
         (isolation("n1", 2, 3.105), False),
         (isolation("n1", 2, 4, "flapping"), False),
@@ -305,7 +309,7 @@ def test_first_log_line_that_mentions_the_written_value_is_quoted(load):
 
 
 def test_without_a_known_leader_the_nodes_that_clients_asked_are_not_blamed_for_a_shared_loss(load):
-    run = load(LOST_WRITE, isolation("n2", 1.5, 2.5), kill("n3", 3))
+    run = load(LOST_WRITE, kill("n3", 3), kill("n2", 5))
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response["is_final"] = True
     story = tell_story(run)
@@ -316,6 +320,53 @@ def test_failover_right_after_the_update_goes_before_a_later_power_cut(load):
     failover, leaders = isolation("n1", 2.05, 4), [(0, "n1"), (3, "n2"), (5, "n1")]
     run = load(LOST_AT_ITS_WRITER, failover, power_cut(8, n1=["wal"]), leaders=leaders)
     assert tell_story(run).told_steps[0].fault_id == failover.id
+
+
+def test_failover_counts_if_it_is_noticed_after_the_wrong_response(load):
+    run = load(LOST_WRITE, isolation("n2", 1.5, 3), power_cut(7, n2=["wal"]), leaders=[(0, "n1"), (9.05, "n2")])
+    assert tell_story(run).steps[0].fault_id == "partition@1.5"
+
+
+def test_former_leader_did_not_carry_the_update(load):
+    run = load(LOST_WRITE[:3], node_fault("kill", ["n3"], 0.5, 3), kill("n2", 5), leaders=[(0, "n3"), (0.9, "n1")])
+    assert tell_story(run).steps[0].fault_id == "kill@5"
+
+
+def test_stale_read_is_told_by_the_fault_in_force_rather_than_a_recent_power_cut(load):
+    operations = [*LOST_WRITE[:3], (9.2, 9.21, "read", None, 2, "n2")]
+    assert tell_story(load(operations, power_cut(7.5, n2=["wal"]), isolation("n2", 8, 10))).steps[0].links
+
+
+@pytest.mark.parametrize(
+    "line, first",
+    [("held back one connection from n1 to n2", Effect.BAD_LINKS), ("slowed all round trips by 9 ms", Effect.PAUSE)],
+)
+def test_mild_step_comes_first_only_if_the_same_fault_aimed_it_at_the_node(load, line, first):
+    fault = make_fault("compound", {}, step(1.5, line=line), step(2.005, line="paused n1"))
+    assert tell_story(load(LOST_WRITE[:3], fault)).steps[0].effect is first
+
+
+def test_restart_of_a_third_node_that_set_the_stage_is_told(load):
+    steps = step(0.5, line="cut the power of n3"), step(0.6, line="started n3"), step(1.5, line="isolated n2")
+    story = tell_story(load(LOST_WRITE[:3], make_fault("compound", {}, *steps)))
+    assert [told.text for told in story.told_steps] == ["n2 was cut off", "n3 lost power"]
+
+
+@pytest.mark.parametrize(
+    "fault_id, between, expected",
+    [
+        (FINAL_RESTART_ID, [], [3, 20]),
+        (f"power-1{FOLLOW_UP_SUFFIX}", [], [3, 20]),
+        ("kill-1", [], [20, 3]),
+        (FINAL_RESTART_ID, [kill("n2", 6)], [20]),
+    ],
+)
+def test_restart_exposes_the_data_loss_of_the_previous_one(load, fault_id, between, expected):
+    restart = kill("n2", 20)
+    restart.id = fault_id
+    run = load([(19.0, 19.01, "write", 1, 1, "n2")], power_cut(3, n2=["wal"]), *between, restart)
+    story = tell_story(add_exit(run, "n2", 21, "bad checksum"))
+    assert [told.start_ns / SECOND for told in story.told_steps] == expected
 
 
 def load_early_expiry(folder, faults, leaders):
