@@ -19,32 +19,32 @@ from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_w
 from splitbrain.harness.util.units import SECOND
 
 MIN_MISSED_UPDATES = 100
-# These are multiplied by `time_scale`.
-MIN_INTERVAL_NS = 5 * SECOND
-DURATION_NS = 2 * SECOND
+MAX_TIME_SHARE = 0.1
+DURATION_NS = 2 * SECOND  # times `time_scale`
 
 
 def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | None:
     """Returns a promotion that should start now, if there is one."""
     if inspector.do_followers_serve or now_ns >= log.faults_end_ns:
         return None
-    scale = log.plan.time_scale
-    starts_ns = [fault.at for fault in log.schedule if fault.kind == PROMOTION.name and isinstance(fault.at, int)]
-    if any(abs(now_ns - at_ns) < MIN_INTERVAL_NS * scale for at_ns in starts_ns):
+    earlier = [log.steps_by_phase(fault.id).values() for fault in log.schedule if fault.kind == PROMOTION.name]
+    spent_ns = sum(max(step.at for step in steps) - min(step.at for step in steps) for steps in earlier if steps)
+    if spent_ns > MAX_TIME_SHARE * now_ns or f"-{COMPOUND.name}:{PROMOTION.name}" in log.plan.faults:
         return None
     candidates = filter(_needs_promotion, inspector.nodes.values())
     node = max(candidates, key=lambda node: (node.has_crashed_at_point, node.missed_updates), default=None)
     if node is None or not (model := _find_similar_fault(log, node.name)):
         return None
+    node.missed_updates, node.has_crashed_at_point = 0, False  # It gets one try.
     model = copy_fault_without_parameters(model, VARIANT_PARAMETER)
     order = tuple(dict.fromkeys((node.name, *model.parameters["order"])))
     return replace(
         model,
-        id=f"{PROMOTION.name}-{len(starts_ns) + 1}",
+        id=f"{PROMOTION.name}-{len(earlier) + 1}",
         kind=PROMOTION.name,
         parameters={**model.parameters, "order": order},
         at=now_ns,
-        until=min(now_ns + round(DURATION_NS * scale), log.faults_end_ns),
+        until=min(now_ns + round(DURATION_NS * log.plan.time_scale), log.faults_end_ns),
     )
 
 

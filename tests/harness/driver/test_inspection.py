@@ -119,9 +119,14 @@ def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_rea
         assert find_missed_updates(each).keys() <= {event["key"] for event in list_reads_at_n3(each, 5 * SECOND)}
 
 
-@pytest.mark.parametrize("next_kind, is_search", [("all-disks-fail", True), ("handover", False)])
-def test_no_promotion_without_partitions_or_outside_a_search(next_kind, is_search):
-    _, starts_ns = run(make_scenario(next_kind), followers_serve=False, is_search=is_search)
+@pytest.mark.parametrize(
+    "next_kind, faults, is_search",
+    [("all-disks-fail", (), True), ("handover", (), False), ("handover", ("-compound:promotion",), True)],
+)
+def test_no_promotion_if_it_is_excluded_or_outside_a_search(next_kind, faults, is_search):
+    scenario = make_scenario(next_kind)
+    scenario = replace(scenario, plan=replace(scenario.plan, faults=("chaos", *faults)))
+    _, starts_ns = run(scenario, followers_serve=False, is_search=is_search)
     assert list(starts_ns) == ["pause", next_kind]
 
 
