@@ -67,8 +67,8 @@ SHARES_WITH_UNTRIED_COMPOUNDS = {"compound": 0.62, "crash": 0.21, MIXTURE: 0.1, 
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.25, "crash": 0.56, MIXTURE: 0.09, "request": 0.07, "maintenance": 0.03}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
-# earlier runs excluded it. A run then spends at most this fraction of its duration on letting that type catch up.
-MAX_CATCH_UP_SHARE = 0.3
+# earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
+MAX_CATCH_UP_SHARE = 0.2
 
 # A kind of fault that has never reached its state gets so many attempts before the other kinds are repeated.
 ATTEMPTS_TO_REACH_STATE = 2
@@ -163,21 +163,18 @@ def _compute_seconds_used(
     search_history: SearchHistory, fault_types: Iterable[str], shares: Mapping[str, float], max_lag_seconds: float
 ) -> dict[str, float]:
     """Returns the testing time that each category of faults counts as having had in earlier runs."""
-    weighted_seconds: dict[str, float] = defaultdict(float)
+    seconds_used: dict[str, float] = defaultdict(float)
     for fault_type in fault_types:
         episode_type = _episode_type_of(fault_type)
         overlap = MEAN_OVERLAP if episode_type == MIXTURE else 1
-        weighted_seconds[episode_type] += (
-            search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
-        )
-    # Keep one category of faults from taking over the whole run. The planner always picks the category that is furthest
-    # behind in testing time. If earlier runs excluded `crash` faults, for example, this run would have only crashes. So
-    # treat each category as being at most `max_lag_seconds` behind.
-    highest = max(weighted_seconds.values(), default=0.0)
-    return {
-        episode_type: max(seconds * shares[episode_type], highest * shares[episode_type] - max_lag_seconds)
-        for episode_type, seconds in weighted_seconds.items()
-    }
+        seconds_used[episode_type] += search_history.stats_of_fault_type(fault_type).seconds / overlap
+    # The planner picks the category that is furthest behind. If earlier runs excluded `crash` faults, for example, this
+    # run would have only crashes. So limit how far a category counts as being from its share.
+    total_seconds, total_share = sum(seconds_used.values()), sum(shares[name] for name in seconds_used)
+    for name, seconds in seconds_used.items():
+        fair_seconds = total_seconds * shares[name] / total_share
+        seconds_used[name] = min(max(seconds, fair_seconds - max_lag_seconds), fair_seconds + max_lag_seconds)
+    return dict(seconds_used)
 
 
 class _EpisodePlanner:

@@ -105,6 +105,7 @@ class CampaignBlocker(SyncBlocker):
     def __init__(self, script: Script, node: str) -> None:
         super().__init__(script, node, ANY_CALL)
         self._last_call_seconds = script.elapsed_seconds
+        self._has_made_calls = False
         self._is_campaigning = False
         self.stops_clock = False
         self._stopped_clock: ActiveInjection | None = None
@@ -115,7 +116,10 @@ class CampaignBlocker(SyncBlocker):
         This method also drives the node's startup. The node stops at every file system call, and continues only when
         this method is called. So callers must poll often, or the node starts very slowly.
         """
+        if not self._has_made_calls and not self._script.controls.is_serving(self.node):
+            self._last_call_seconds = self._script.elapsed_seconds  # Loading the program is not idle time.
         if not self._is_campaigning and super().is_node_blocked():
+            self._has_made_calls = True
             idle_seconds = self._script.elapsed_seconds - self._last_call_seconds
             is_serving = self._script.controls.is_serving(self.node)
             self._is_campaigning = is_serving and idle_seconds >= IDLE_SHARE * self._script.failover_seconds

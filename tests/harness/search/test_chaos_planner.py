@@ -223,3 +223,10 @@ def test_stalls_and_pauses_lie_on_both_sides_of_the_measured_failover(failover_s
 def test_double_vote_stops_clocks_only_if_the_run_allows_it(excluded):
     faults = plan_chaos_schedule(make_chaos_plan(excluded=excluded, seconds=120), SearchHistory())
     assert {is_clock_fault(fault) for fault in faults if fault.kind == "double-vote"} == {not excluded}
+
+
+def test_category_that_is_far_ahead_does_not_erase_the_lag_of_another():
+    seconds_by_kind = {"compound:handover": 20, "crash:kill": 30, "power:all": 80, "request:late": 9, "maintenance": 9}
+    memory = SearchHistory()
+    memory.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(*each, True) for each in seconds_by_kind.items()]))
+    assert plan_chaos_schedule(make_chaos_plan(), memory)[0].family == "compound"

@@ -135,6 +135,13 @@ def test_campaign_blocker_lets_node_start_and_blocks_its_campaign():
     assert cluster.script.took_effect
 
 
+def test_first_call_of_a_slow_start_is_no_campaign_even_if_the_port_is_open():
+    cluster = FakeSyncCluster([(1.0, "n1", "create lock"), (1.6, "n1", "sync state")])
+    cluster.is_serving = lambda _node: cluster.now_seconds() > 0.95
+    cluster.run_coroutine(CampaignBlocker(cluster.script, "n1").wait_until_blocked(5.0))
+    assert cluster.pending == [(1.6, "n1", "sync state")]
+
+
 def test_campaign_blocker_stops_the_clock_once_and_only_at_the_campaign():
     cluster = FakeSyncCluster([(0.05, "n1", "sync state"), (0.6, "n1", "sync state")])
     stopped_at = []
