@@ -18,11 +18,8 @@ from splitbrain.harness.util.units import NEVER_NS, SECOND
 MIN_SYNCS = 3
 # These are scaled up for slow stores.
 MAX_WORK_NS = SECOND  # Some nodes never sync.
-INTERVALS_NS = {
-    RareEffect.TORN_RECORD: 10 * SECOND,
-    RareEffect.FILE_CALL: 30 * SECOND,
-    RareEffect.LOG_LINE: 30 * SECOND,
-}
+TORN_INTERVAL_NS = 10 * SECOND
+OTHER_INTERVAL_NS = 30 * SECOND  # after any follow-up, since most new calls and log lines are harmless
 
 
 class _Pending(NamedTuple):
@@ -75,5 +72,8 @@ class FollowUps:
         # A follower's restart costs no election.
         leaders = {log.leader_before(NEVER_NS, role)[1] for role in log.plan.topology.roles_with_leader}
         node, effect = min(allowed, key=lambda each: (each[1] is not RareEffect.TORN_RECORD, each[0] in leaders))
-        self._allowed_from_ns[effect] = now_ns + round(INTERVALS_NS[effect] * log.time_scale)
+        for other in (RareEffect.FILE_CALL, RareEffect.LOG_LINE):
+            self._allowed_from_ns[other] = now_ns + round(OTHER_INTERVAL_NS * log.time_scale)
+        if effect is RareEffect.TORN_RECORD:
+            self._allowed_from_ns[effect] = now_ns + round(TORN_INTERVAL_NS * log.time_scale)
         return _Pending(node, effect, self._count_syncs(node) + MIN_SYNCS, deadline_ns)

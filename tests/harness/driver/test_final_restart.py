@@ -29,7 +29,9 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
-PLAN = Plan(nodes=3, seconds=2.0, rate=30.0, concurrency=3, faults=("chaos",), workloads=("append",))
+PLAN = Plan(
+    nodes=3, seconds=2.0, rate=30.0, concurrency=3, faults=("chaos",), workloads=("append",), recovery_seconds=4.0
+)
 STALE_PLAN = replace(PLAN, promises="stale reads")
 PAUSE = Fault("pause-1", "pause", "pause", ("one",), {"order": PLAN.node_ids}, SECOND // 2, SECOND)
 

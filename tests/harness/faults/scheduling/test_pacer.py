@@ -97,7 +97,11 @@ def test_no_other_fault_overlaps_a_crash():
 
 def test_chaos_plans_again_if_cluster_supports_none_of_its_faults(tmp_path, monkeypatch):
     plans = (Plan(faults=("chaos",), seed=seed, seconds=12.0, rate=30.0, out=str(tmp_path)) for seed in range(100))
-    scenario = next(scenario for scenario in map(generate_scenario, plans) if scenario.faults[0].family == "crash")
+    scenario = next(
+        scenario
+        for scenario in map(generate_scenario, plans)
+        if any(fault.family == "crash" for fault in scenario.faults)
+    )
     cluster = FakeCluster()
     cluster.unsupported_faults = dict.fromkeys(("crash", "power", "disk", "stall"), "no namespaces")
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
