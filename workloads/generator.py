@@ -15,7 +15,7 @@ GENERATOR_VERSION = 4
 """The version of the built-in generators. A scenario records it, so that its seed always gives the same requests.
 
 Version 2 added compare-and-sets on missing keys, version 3 the folder rounds of `ordered`, and version 4 further
-requests on keys with a timer.
+requests on keys with a timer, and reads on both sides of a compaction.
 """
 ASKED_BY_ANYBODY = -1
 """The `process` of an operation that any client may invoke."""

@@ -137,3 +137,13 @@ def test_adapter_check_finds_an_ignored_option(store_class, expected):
     check_requests(client, SimpleNamespace(notes=[], add_finding=lambda method, *_: methods.append(method)))
     assert methods == expected
     assert not store.compacted
+
+
+def test_old_reads_meet_both_sides_of_the_last_compaction() -> None:
+    versions, get = SeenVersions(), Op("ordered", "get", "r/", {"key": "a"})
+    for revision in (10, 20, 30, 40):
+        versions.observe(get, replace(get, type="ok", value={"revision": revision}))
+    compact = Op("ordered", "compact", "r/", {"at": 30})
+    versions.observe(compact, replace(compact, type="ok", value={}))
+    reads = [versions.bind(replace(get, value={"key": "a", "at": 0, "age": age})) for age in (0, -1, -2, -10)]
+    assert [read.value["at"] for read in reads] == [40, 30, 20, 10]

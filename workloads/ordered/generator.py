@@ -29,6 +29,9 @@ REVISITED_ROUNDS = 50
 MAX_OPEN_REQUESTS = 8
 MAX_ACTIVE_ROUNDS = 16
 ROUNDS_PER_FOLDER_ROUND = 7
+# Old reads rarely meet the edge of what the store has discarded, so this share of them aims at it.
+COMPACTION_EDGE_PROBABILITY = 0.4
+COMPACTION_EDGE_AGES = (-1, -1, -2, -3, -10)
 
 
 class OrderedGenerator:
@@ -36,6 +39,7 @@ class OrderedGenerator:
 
     def __init__(self, seed: int) -> None:
         self._draw = Random(f"{seed}/workload/{NAME}")  # noqa: S311 - not used for cryptography
+        self._edge_draw = Random(f"{seed}/workload/{NAME}/compaction")  # noqa: S311
         self._kinds = list(REQUEST_KINDS)
         self._round_numbers = count()
         self._values = count(1)
@@ -58,6 +62,8 @@ class OrderedGenerator:
         if not self._queue:
             self._queue.extend(self._draw_ops(free))
         op = self._queue.popleft()
+        if self.generator_version >= 4 and "compact" in self._kinds and op.f != "compact":
+            self._aim_at_compaction(op.value)
         self._open_requests[op.key] += op.f != "compact"
         self._written_keys |= dict.fromkeys((op.key, read["key"]) for read in list_final_requests([op.value]))
         return op
@@ -71,6 +77,11 @@ class OrderedGenerator:
     def final_ops(self) -> list[Op]:
         keys = sorted(self._written_keys, key=lambda pair: (len(pair[0]), pair))
         return [Op(NAME, "get", prefix, {"key": key}) for prefix, key in keys]
+
+    def _aim_at_compaction(self, request: dict[str, Any]) -> None:
+        for step in (request, *request.get("then", ()), *request.get("else", ())):
+            if "at" in step and self._edge_draw.random() < COMPACTION_EDGE_PROBABILITY:
+                step["age"] = self._edge_draw.choice(COMPACTION_EDGE_AGES)
 
     def _draw_ops(self, free: int) -> list[Op]:
         draw = self._draw

@@ -1,7 +1,8 @@
 """Fills in the versions, values and revisions that requests refer to, from the responses so far.
 
 A request names them by `age`: 0 is the newest one that any client has seen, 1 the one before, and so on. A replay gets
-other revisions from the store, and fills them in again.
+other revisions from the store, and fills them in again. A negative age counts back from the last compaction: -1 is the
+oldest revision that it kept.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ Record = dict[str, Any]
 class SeenVersions:
     def __init__(self) -> None:
         self._revisions: deque[int] = deque(maxlen=MAX_REVISION_AGE + 1)
+        self._up_to_compaction: list[int] = []
         self._seen: dict[tuple[str, str], list[Any]] = {}  # by "version" or "value", and whole key
         self._newest: dict[str, Any] = {}  # of any key
 
@@ -30,6 +32,8 @@ class SeenVersions:
         if completed.type != "ok" or completed.value.get("compacted"):
             return
         request, response = invoked.value, completed.value
+        if invoked.f == "compact":
+            self._up_to_compaction = [*(each for each in self._revisions if each < request["at"]), request["at"]]
         revision = response.get("revision")
         if revision and (not self._revisions or revision > self._revisions[-1]):
             self._revisions.append(revision)
@@ -59,7 +63,7 @@ class SeenVersions:
     def _bind_request(self, prefix: str, request: Mapping[str, Any]) -> Record:
         bound = {name: item for name, item in request.items() if name not in {"at", "if"}}
         if "age" in request and self._revisions:
-            bound["at"] = _pick_by_age(self._revisions, request["age"])
+            bound["at"] = self._pick_revision(request["age"])
         if "if" in request and (test := self._bind_condition(prefix + request["key"], request["if"])):
             bound["if"] = test
         if "guards" in request:
@@ -69,6 +73,11 @@ class SeenVersions:
             if branch in request:
                 bound[branch] = [self._bind_request(prefix, step) for step in request[branch]]
         return bound
+
+    def _pick_revision(self, age: int) -> Any:
+        if age < 0:
+            return _pick_by_age(self._up_to_compaction or self._revisions, -age - 1)
+        return _pick_by_age(self._revisions, age)
 
     def _bind_condition(self, key: str, test: Record) -> Record | None:
         if "age" not in test:
