@@ -30,6 +30,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.network.request import REQUEST
@@ -299,6 +300,10 @@ class _EpisodePlanner:
         fault = self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
         if fault_type in SYNC_FAULT_TYPES:
             fault = msgspec.structs.replace(fault, parameters={**fault.parameters, OPTIONAL_PARAMETER: True})
+        is_new_search = self._search_history.totals.seconds < FAVOR_CRASH_POINTS_AFTER_SECONDS
+        if fault_type == CRASH.name and is_new_search and not CrashParameters.from_fault(fault).spares_majority:
+            # The most promising points come first and are not repeated for long, so their damage must not go unseen.
+            fault = msgspec.structs.replace(fault, parameters={**fault.parameters, "promote": True})
         return self._strengths.vary(fault)
 
     def _count_turns(self, kind: str) -> float:

@@ -6,7 +6,6 @@ pause outlasts a failover, and a stalled sync stays far below it. Chaos gives so
 
 from __future__ import annotations
 
-import statistics
 from random import Random
 
 import msgspec
@@ -16,7 +15,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import CompoundParameters
-from splitbrain.harness.faults.compound.scenario_scripting_api import ASSUMED_FAILOVER_SECONDS
+from splitbrain.harness.faults.compound.scenario_scripting_api import ASSUMED_FAILOVER_SECONDS, estimate_failover
 from splitbrain.harness.faults.network.clog import CLOG
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.storage.stall import STALL
@@ -34,7 +33,7 @@ class FaultStrengths:
         self._rng = Random(f"{plan.seed}/nemesis/strengths")  # noqa: S311 - not used for security
         self._may_stop_clocks = may_stop_clocks
         assumed_seconds = ASSUMED_FAILOVER_SECONDS * max(1.0, plan.time_scale)
-        self._failover_seconds = statistics.median_low(search_history.failover_seconds or [assumed_seconds])
+        self._failover_seconds = estimate_failover(search_history.failover_seconds or [assumed_seconds])
 
     def vary(self, fault: Fault) -> Fault:
         assert isinstance(fault.at, int)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.faults.compound.blocked_syncs import (
@@ -27,7 +27,12 @@ from splitbrain.harness.faults.compound.fault_injection_interface import Injecti
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS, isolate_each_new_leader
 from splitbrain.harness.faults.compound.real import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
-from splitbrain.harness.faults.compound.scenario_scripting_api import ActiveInjection, Script, ScriptAbortedError
+from splitbrain.harness.faults.compound.scenario_scripting_api import (
+    ActiveInjection,
+    NoLeaderError,
+    Script,
+    ScriptAbortedError,
+)
 from splitbrain.harness.faults.step import Effect
 
 # How long a cut-off leader is left running, so that it appends entries that it can never commit. The value is a
@@ -74,6 +79,15 @@ async def _hold_two_campaigns(script: Script, first: str, second: str) -> tuple[
     return campaigns, separation
 
 
+async def _finish_campaign(script: Script, campaign: CampaignBlocker, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
+    """Returns the winner's blocker. A candidate whose request is lost needs its clock to try again."""
+    if campaign.is_clock_stopped:
+        with suppress(NoLeaderError):
+            return await release_syncs_one_by_one_until_elected(script, blockers, script.failover_seconds)
+        await campaign.resume_clock()
+    return await release_syncs_one_by_one_until_elected(script, blockers)
+
+
 async def request_votes_twice_in_one_term(script: Script) -> None:
     """Tests whether nodes remember their votes after a power cut.
 
@@ -95,10 +109,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     # syncs could make its election time out.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
-    if (
-        await release_syncs_one_by_one_until_elected(script, [favorite_blocker, *voter_blockers])
-        is not favorite_blocker
-    ):
+    if await _finish_campaign(script, favorite_campaign, [favorite_blocker, *voter_blockers]) is not favorite_blocker:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)

@@ -108,7 +108,7 @@ class CampaignBlocker(SyncBlocker):
         self._has_made_calls = False
         self._is_campaigning = False
         self.stops_clock = False
-        self._stopped_clock: ActiveInjection | None = None
+        self.is_clock_stopped = False
 
     def is_node_blocked(self) -> bool:
         """Returns whether the restarted node has begun an election, and is now blocked in a file system call.
@@ -127,13 +127,15 @@ class CampaignBlocker(SyncBlocker):
                 self.advance_to_next_call()
                 self._last_call_seconds = self._script.elapsed_seconds
             elif self.stops_clock:
-                self._stopped_clock = self._script.stop_clock(self.node)
+                self._script.stop_clock(self.node)
+                self.is_clock_stopped = True
         return self._is_campaigning
 
     async def resume_clock(self) -> None:
         """Lets the clock go on from where it stopped. Correcting it would fire the election timer."""
-        if self._stopped_clock is None:
+        if not self.is_clock_stopped:
             return
+        self.is_clock_stopped = False
         script = self._script
         node = get_real_node_controller(script).ctx.nodes[self.node]
         try:
@@ -225,7 +227,9 @@ async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveI
     return outage
 
 
-async def release_syncs_one_by_one_until_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
+async def release_syncs_one_by_one_until_elected(
+    script: Script, blockers: Sequence[SyncBlocker], timeout_seconds: float | None = None
+) -> SyncBlocker:
     """Runs an election one fsync at a time, and stops as soon as a node has won.
 
     Each of the `blockers` holds one node in its sync calls. This function releases those calls one by one, so that it
@@ -236,7 +240,7 @@ async def release_syncs_one_by_one_until_elected(script: Script, blockers: Seque
     """
     blocker_by_node = {blocker.node: blocker for blocker in blockers}
     release_queue: list[SyncBlocker] = []
-    timeout_seconds = script.election_timeout_seconds
+    timeout_seconds = timeout_seconds or script.election_timeout_seconds
     deadline = script.elapsed_seconds + timeout_seconds
     while script.elapsed_seconds < deadline:
         release_queue += [blocker for blocker in blockers if blocker not in release_queue and blocker.is_node_blocked()]

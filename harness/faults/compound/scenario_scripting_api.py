@@ -66,6 +66,11 @@ class ActiveInjection:
     isolated_nodes: Sequence[str] = ()
 
 
+def estimate_failover(measured_seconds: Sequence[float]) -> float:
+    """Returns the lower quartile, since many failovers under faults take several elections."""
+    return sorted(measured_seconds)[len(measured_seconds) // 4]
+
+
 @types.coroutine
 def _yield_to_driver(seconds: float) -> Generator[float, None, None]:
     yield seconds
@@ -112,7 +117,7 @@ class Script:
         """Returns how long the store usually takes to replace its leader. Scripts derive their durations from this."""
         if expected_seconds := self.parameters.failover_seconds:
             # One split vote must not stretch the delays beyond an election timeout, nor one instant election void them.
-            return max(expected_seconds / 2, statistics.median_low([expected_seconds, *self.controls.failover_seconds]))
+            return max(expected_seconds / 2, estimate_failover([expected_seconds, *self.controls.failover_seconds]))
         return statistics.median(
             self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.time_scale]
         )

@@ -149,6 +149,7 @@ def test_scripts_that_end_at_once_do_not_fill_the_schedule():
 def test_first_crashes_are_of_the_frequent_kinds(seed):
     faults = plan_chaos_schedule(make_chaos_plan(seed, seconds=120), SearchHistory())
     assert [fault.kind for fault in faults if fault.family == "crash"][:4] == ["kill", "power", "kill", "kill"]
+    assert all(fault.parameters["promote"] for fault in faults if fault.family == "crash")
 
 
 def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
