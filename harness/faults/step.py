@@ -56,6 +56,7 @@ class FaultStep(msgspec.Struct, frozen=True):
     is_graceful: bool = False  # for KILL: the nodes were only asked to stop
     # Of the lost files, those that ext4 would probably have kept, by node and path.
     safeguards: dict[str, dict[str, Ext4Safeguard]] = {}
+    torn_files: dict[str, list[str]] = {}  # those that kept a part of what was appended, by node
 
     @property
     def takes_nodes_down(self) -> bool:

@@ -18,6 +18,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT, OWN_START_EVENT, is_final_restart
+from splitbrain.harness.faults.step import FINAL_RESTART_ID, FOLLOW_UP_SUFFIX
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.search.allowed_faults import excluded_fault_types, list_avoided_fault_types
 from splitbrain.harness.topology import RoleLayout
@@ -59,14 +60,14 @@ def prepare_follow_ups(
         # Chaos never kills two roles at once, since one may need the other to start.
         parameters = _aim_at_role(rng.choice(roles))
         times = Trigger(FINAL_READS_EVENT), Trigger(OWN_START_EVENT)
-        schedule.append(Fault("final-restart", KILL.name, KILL.name, ("all",), parameters, *times))
+        schedule.append(Fault(FINAL_RESTART_ID, KILL.name, KILL.name, ("all",), parameters, *times))
     return tuple(schedule)
 
 
 def build_follow_up(plan: Plan, node: str, earlier_id: str, effect: str, now_ns: int) -> Fault:
     """The target is `one`, so that it changes with the earlier fault's in the rounds of `replay` and `shrink`."""
     parameters = {**_aim_at_role(plan.topology.role_of(node), node), FOLLOWS_PARAMETER: earlier_id, "effect": effect}
-    return Fault(f"{earlier_id}-follow-up", KILL.name, KILL.name, ("one",), parameters, now_ns, now_ns + 1)
+    return Fault(earlier_id + FOLLOW_UP_SUFFIX, KILL.name, KILL.name, ("one",), parameters, now_ns, now_ns + 1)
 
 
 def _aim_at_role(role: RoleLayout, first_node: str = "") -> dict[str, Any]:

@@ -69,5 +69,6 @@ def _add_losses(fault: RecordedFault, steps: list[FaultStep]) -> list[FaultStep]
                     step,
                     lost_files={**step.lost_files, node: losses.damaged_paths},
                     safeguards={**step.safeguards, node: losses.safeguards},
+                    torn_files={**step.torn_files, node: losses.torn_paths},
                 )
     return steps

@@ -166,7 +166,8 @@ def _describe_losses(incident: Incident, step: FaultStep) -> str:
         losers = [incident.witness]
     paths = list(dict.fromkeys(path for node in losers for path in step.lost_files[node]))
     paths.sort(key=lambda path: not is_file_named(path, incident.error))
-    names = [f"`{path}`" for path in paths[:MAX_NAMED_FILES]]
+    torn = {path for path in paths if all(path in step.torn_files.get(node, ()) for node in losers)}
+    names = [f"`{path}`{' (torn)' if path in torn else ''}" for path in paths[:MAX_NAMED_FILES]]
     if len(paths) > MAX_NAMED_FILES:
         names.append("other files")
     if len(losers) == len(step.nodes):

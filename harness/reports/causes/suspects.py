@@ -110,7 +110,7 @@ class Suspects:
     def list_in_window(self) -> list[FaultStep]:
         """Returns the most suspect step first."""
         reaches = [(self.find_reach(step), step) for step in self._steps if self._is_in_window(step)]
-        reaches.sort(key=lambda pair: (pair[0], self._measure_distance_ns(pair[1]), _rate_harm(pair[1])))
+        reaches.sort(key=lambda pair: self._rank_by_closeness(*pair))
         ordered: list[FaultStep] = []
         while reaches:
             best, closest = reaches[0]
@@ -136,7 +136,7 @@ class Suspects:
         period = (first.start_ns - RECOVERY_NS, window.end_ns if first.end_ns is None else first.end_ns)
         # A node whose restart set the stage, such as a voter, need not be involved in any other way.
         restarts = [step for step in self._steps if step.fault_id == first.fault_id and step.takes_nodes_down]
-        stage = [step for step in restarts if step.start_ns < first.start_ns][-1:]
+        stage = [step for step in restarts if step is not first and step.start_ns <= window.focus_ns[1]][-1:]
         direct, others = [], []
         for step in self.list_in_window():
             reach = self.find_reach(step)
@@ -220,18 +220,22 @@ class Suspects:
 
     def _has_prepared(self, step: FaultStep, closest: FaultStep) -> bool:
         """A mild step is no mere noise if the same fault aimed it at the node that went wrong, and left it in force."""
+        if step.effect is Effect.SLOWDOWN:  # Faults hold disks to time their other steps.
+            return False
         is_aimed = not self._victims.isdisjoint(step.nodes) and not set(self._run.nodes) <= set(step.nodes)
         return is_aimed and step.fault_id == closest.fault_id and step.spans(closest.start_ns, closest.start_ns)
+
+    def _rank_by_closeness(self, reach: Reach, step: FaultStep) -> tuple[Reach, bool, int, Harm]:
+        return reach, not self._has_left_a_trace(step), self._measure_distance_ns(step), _rate_harm(step)
 
     def _rank_in_episode(self, reach: Reach, step: FaultStep) -> tuple[bool, Harm, int, int]:
         harm = _rate_harm(step)
         if reach is Reach.DIRECT:
             harm = min(harm, ORDINARY_HARM.get(self._incident.symptom, harm))
-        return not self._has_left_a_trace(step), harm, self._measure_distance_ns(step), step.start_ns
+        has_trace = self._has_left_a_trace(step)
+        return not has_trace, harm, 0 if has_trace else self._measure_distance_ns(step), step.start_ns
 
     def _measure_distance_ns(self, step: FaultStep) -> int:
-        if self._has_left_a_trace(step):
-            return 0
         start_ns, end_ns = self.window.focus_ns
         return max(0, step.start_ns - end_ns, 0 if step.end_ns is None else start_ns - step.end_ns)
 

@@ -104,8 +104,8 @@ def _find_last_right_response(run: RunFiles, incident: Incident) -> RecordedOper
         is_between = incident.start_ns <= operation.start_ns and operation.last_event_ns <= wrong.start_ns
         if not is_between or operation.node not in nodes:
             continue
-        if operation is incident.rival and operation.node != wrong.node:
-            continue
+        if incident.rival and operation.node == incident.rival.node != wrong.node:
+            continue  # That node may have been wrong all along.
         if operation is incident.last_good or (update and _has_returned_value_of(operation, update)):
             return operation
     return None

@@ -339,15 +339,20 @@ def test_stale_read_is_told_by_the_fault_in_force_rather_than_a_recent_power_cut
 
 @pytest.mark.parametrize(
     "line, first",
-    [("held back one connection from n1 to n2", Effect.BAD_LINKS), ("slowed all round trips by 9 ms", Effect.PAUSE)],
+    [
+        ("held back one connection from n1 to n2", Effect.BAD_LINKS),
+        ("slowed all round trips by 9 ms", Effect.PAUSE),
+        ("began to hold the disk of n2", Effect.PAUSE),
+    ],
 )
 def test_mild_step_comes_first_only_if_the_same_fault_aimed_it_at_the_node(load, line, first):
     fault = make_fault("compound", {}, step(1.5, line=line), step(2.005, line="paused n1"))
     assert tell_story(load(LOST_WRITE[:3], fault)).steps[0].effect is first
 
 
-def test_restart_of_a_third_node_that_set_the_stage_is_told(load):
-    steps = step(0.5, line="cut the power of n3"), step(0.6, line="started n3"), step(1.5, line="isolated n2")
+@pytest.mark.parametrize("at", [0.5, 1.7])
+def test_restart_of_a_third_node_that_set_the_stage_is_told(load, at):
+    steps = step(at, line="cut the power of n3"), step(at + 0.1, line="started n3"), step(1.5, line="isolated n2")
     story = tell_story(load(LOST_WRITE[:3], make_fault("compound", {}, *steps)))
     assert [told.text for told in story.told_steps] == ["n2 was cut off", "n3 lost power"]
 
@@ -367,6 +372,22 @@ def test_restart_exposes_the_data_loss_of_the_previous_one(load, fault_id, betwe
     run = load([(19.0, 19.01, "write", 1, 1, "n2")], power_cut(3, n2=["wal"]), *between, restart)
     story = tell_story(add_exit(run, "n2", 21, "bad checksum"))
     assert [told.start_ns / SECOND for told in story.told_steps] == expected
+
+
+def test_torn_file_is_named_as_such(load):
+    cut = node_fault("power", ["n2"], 3, 4, lost={"n2": {"paths": ["wal", "db"], "torn_paths": ["wal"]}})
+    assert "`wal` (torn) and `db` lost unsynced data" in tell_story(load(LOST_WRITE, cut)).lines[0]
+
+
+def test_crash_that_names_a_file_is_told_by_the_last_fault_that_damaged_it(load):
+    run = load(LOST_WRITE[:2], power_cut(3, n2=["1.wal"]), power_cut(20, n2=["1.wal"]))
+    assert tell_story(add_exit(run, "n2", 21, "cannot read 1.wal")).steps[0].fault_id == "power@20"
+
+
+def test_responses_of_a_node_that_may_be_the_wrong_one_do_not_narrow_the_window(load):
+    reads = [(second, second + 0.01, "read", None, 2, "n3") for second in (5, 6)]
+    run = load([LOST_WRITE[0], (2.0, None, "write", 2, None, "n3"), *reads, LOST_WRITE[2]], isolation("n3", 1.5, 3))
+    assert "n3 was cut off" in tell_story(run).told_steps[0].text
 
 
 def load_early_expiry(folder, faults, leaders):
