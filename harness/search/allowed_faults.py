@@ -205,7 +205,7 @@ def format_fault_type_and_variant(fault: Fault) -> str:
         return f"{fault.family}:{variant}"
     if CrashParameters.from_fault(fault).spares_majority:
         return f"{CRASH.name}:{MINORITY_VARIANT}"
-    for variant in (fault.kind, *fault.targets[:1]):
+    for variant in (fault.kind, *fault.targets[:1], "-".join((fault.kind, *fault.targets))):
         if variant in list_all_fault_variants(fault.family):
             return f"{fault.family}:{variant}"
     return fault.family

@@ -108,3 +108,11 @@ def test_aborted_script_counts_as_attempt_but_not_as_try():
 
 def test_measured_failovers_are_recorded():
     assert set(record_sample_run(Outcome.PASS, evidence={"failover_seconds": [0.7]}).failover_seconds) == {0.7}
+
+
+def test_clock_fault_outside_chaos_counts_for_its_kind():
+    fault = Fault("clock-1", "clock", "jump", ("one",), {"order": ("n1",)}, SECOND, 2 * SECOND)
+    log = create_empty_run_log(Plan(faults=("clock", "crash")), (fault,))
+    log.fault_steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at))
+    run = summarize_faults_tried_in_run(log, RunAnalysis(Outcome.PASS, [], {}, [], None), "", None)
+    assert [attempt.kind for attempt in run.attempts] == ["clock:jump-one"]
