@@ -100,6 +100,9 @@ class Nemesis:
             return
         targets = self._resolve_fault_targets(lifecycle, leaders, fault_type.real.can_target)
         lifecycle.report_phase(FaultPhase.REQUESTED)
+        if fault_type.targets_nodes and fault.targets == ("followers",) and not targets.nodes:
+            lifecycle.report_phase(FaultPhase.NOT_REACHED, reason="no follower was up")
+            return
         context = self._context
         if role := fault.parameters.get(ROLE_PARAMETER):
             context = context.restrict_to_role(role, fault.parameters["order"])

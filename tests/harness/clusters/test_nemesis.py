@@ -130,3 +130,13 @@ def test_operator_method_that_keeps_raising_a_programming_error_stops_the_run():
     for _ in range(4):
         operator.transfer_leadership("n1", "n2")
     assert "transfer_leadership(n1, 'n2') keeps raising AttributeError: no peers (mine.py:5)" in str(stop_errors[0])
+
+
+def test_fault_whose_followers_are_all_down_is_skipped(fake_nodes):
+    context, phases = fake_nodes.context_with(make_operator(print)), []
+    for name in NODES[1:]:
+        context.nodes[name].kill_if_running()
+    nemesis = Nemesis(context, lambda _id, phase, *_: phases.append(phase), print)
+    nemesis.inject(Fault("k", "kill", "kill", ("followers",), {"order": NODES}, 0, 0), LeaderHistory(1, NODES[0]))
+    nemesis.heal("k")
+    assert phases == [FaultPhase.REQUESTED, FaultPhase.NOT_REACHED]
