@@ -34,7 +34,7 @@ class FollowUps:
         self, log: RunLog, take_effects: Callable[[], list[tuple[str, RareEffect]]], count_syncs: Callable[[str], int]
     ) -> None:
         self._log, self._take_effects, self._count_syncs = log, take_effects, count_syncs
-        roles = list_restartable_roles(log.plan, log.unsupported_fault_types)
+        roles = list_restartable_roles(log.plan, "one", log.unsupported_fault_types)
         self._nodes = {node for role in roles for node in role.nodes}
         self._allowed_from_ns = dict.fromkeys(RareEffect, 0)
         self._last_fault_id: str | None = None

@@ -156,7 +156,9 @@ class Inspector:
         readers = [worker for worker in free if worker != self._delayed.worker] if self._delayed else free
         if read := self._next_probe(readers) or self._next_read(serving, readers):
             return read
-        if self._delayed is None or self._delayed.worker not in free:  # A read-only failover may have taken the worker.
+        if self._delayed and self._delayed.worker not in free:  # A read-only failover has taken the worker.
+            return self._load.next_invocation(now_ns, free)
+        if self._delayed is None:
             self._delayed = self._load.next_invocation(now_ns, free)
             self._delayed_until_ns = now_ns + MAX_UPDATE_DELAY_NS
         if self._delayed and now_ns < self._delayed_until_ns and _would_erase_evidence(self._delayed.op, serving):
@@ -188,7 +190,9 @@ class Inspector:
         return None
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        return self._delayed_until_ns if self._delayed else self._load.next_due_ns(free)
+        if self._delayed and self._delayed.worker in free:
+            return self._delayed_until_ns
+        return self._load.next_due_ns(free)
 
     def observe(self, invoked: Op, completed: Op, completion: Completion) -> None:
         """Passes the result on to the load, unless it is that of an inspection, which no generator expects."""

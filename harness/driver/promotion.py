@@ -16,6 +16,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters
+from splitbrain.harness.search.allowed_faults import excluded_fault_types
 from splitbrain.harness.util.units import SECOND
 
 MIN_MISSED_UPDATES = 100
@@ -29,7 +30,8 @@ def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | No
         return None
     earlier = [log.steps_by_phase(fault.id).values() for fault in log.schedule if fault.kind == PROMOTION.name]
     spent_ns = sum(max(step.at for step in steps) - min(step.at for step in steps) for steps in earlier if steps)
-    if spent_ns > MAX_TIME_SHARE * now_ns or f"-{COMPOUND.name}:{PROMOTION.name}" in log.plan.faults:
+    names = {f"{COMPOUND.name}:{PROMOTION.name}", *PROMOTION.fault_types}
+    if spent_ns > MAX_TIME_SHARE * now_ns or names & excluded_fault_types(log.plan):
         return None
     candidates = filter(_needs_promotion, inspector.nodes.values())
     node = max(candidates, key=lambda node: (node.has_crashed_at_point, node.missed_updates), default=None)
@@ -54,7 +56,7 @@ def _needs_promotion(node: InspectedNode) -> bool:
 
 
 def _find_similar_fault(log: RunLog, node: str) -> Fault | None:
-    """Returns a planned fault which shows that promoting the node is neither excluded, avoided nor impossible."""
+    """Returns a planned fault which shows that promoting the node is neither avoided nor impossible."""
     for fault in log.schedule:
         if FAULT_TYPES[fault.family] is COMPOUND and PROMOTION.fault_types <= COMPOUND_FAULTS[fault.kind].fault_types:
             role = log.role_of_fault(fault)

@@ -20,7 +20,11 @@ from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT, OWN_START_EVENT, is_final_restart
 from splitbrain.harness.faults.step import FINAL_RESTART_ID, FOLLOW_UP_SUFFIX
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
-from splitbrain.harness.search.allowed_faults import excluded_fault_types, list_avoided_fault_types
+from splitbrain.harness.search.allowed_faults import (
+    excluded_fault_types,
+    list_avoided_fault_types,
+    list_equivalent_fault_names,
+)
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import FinalPhase
@@ -34,8 +38,9 @@ def is_follow_up(fault: Fault) -> bool:
     return FOLLOWS_PARAMETER in fault.parameters or is_final_restart(fault)
 
 
-def list_restartable_roles(plan: Plan, unavailable_types: Collection[str]) -> list[RoleLayout]:
-    if KILL.name in {*excluded_fault_types(plan, unavailable_types), *list_avoided_fault_types(plan)}:
+def list_restartable_roles(plan: Plan, target: str, unavailable_types: Collection[str]) -> list[RoleLayout]:
+    names = {KILL.name, *list_equivalent_fault_names(f"{KILL.name}:{target}", plan.nodes)}
+    if names & {*excluded_fault_types(plan, unavailable_types), *list_avoided_fault_types(plan)}:
         return []
     return [role for role in plan.topology.roles if role.durable and role.max_nodes_down]
 
@@ -55,7 +60,7 @@ def prepare_follow_ups(
         if fault.family == COMPOUND.name:
             fault = replace(fault, parameters={**fault.parameters, "torn_bytes": rng.randint(1, MAX_TORN_BYTES)})
         schedule.append(fault)
-    roles = [role for role in list_restartable_roles(plan, unavailable_types) if not role.limits_outages]
+    roles = [role for role in list_restartable_roles(plan, "all", unavailable_types) if not role.limits_outages]
     if schedule and roles and any(map(has_lasting_state, plan.workloads)):
         # Chaos never kills two roles at once, since one may need the other to start.
         parameters = _aim_at_role(rng.choice(roles))

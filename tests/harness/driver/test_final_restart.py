@@ -118,6 +118,8 @@ def test_restart_does_not_stand_in_for_ineffective_faults() -> None:
     "changes",
     [
         {"faults": ("chaos", "-kill")},
+        {"faults": ("chaos", "-kill:all")},
+        {"faults": ("chaos", "-kill:one"), "nodes": 1},
         {"faults": ("kill",)},
         {"avoided": (("faults", "kill"),)},
         {"cluster": "sim"},

@@ -44,5 +44,6 @@ def test_follower_works_and_restarts_once_before_the_next_episode(syncs_per_seco
     assert second.at > kill.until
 
 
-def test_no_node_is_restarted_if_kills_are_excluded() -> None:
-    assert {fault.family for fault in record_schedule(replace(PLAN, faults=("chaos", "-kill")), 10)} == {"pause"}
+@pytest.mark.parametrize("exclusion", ["-kill", "-kill:one"])
+def test_no_node_is_restarted_if_kills_are_excluded(exclusion: str) -> None:
+    assert {fault.family for fault in record_schedule(replace(PLAN, faults=("chaos", exclusion)), 10)} == {"pause"}

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
+from splitbrain.harness.cluster import Completion, Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.changed_keys import ChangedKeys
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
@@ -18,6 +18,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Op
+from splitbrain.workloads.scripted_load import PlannedOp
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 NODES = ("n1", "n2", "n3")
@@ -121,7 +122,12 @@ def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_rea
 
 @pytest.mark.parametrize(
     "next_kind, faults, is_search",
-    [("all-disks-fail", (), True), ("handover", (), False), ("handover", ("-compound:promotion",), True)],
+    [
+        ("all-disks-fail", (), True),
+        ("handover", (), False),
+        ("handover", ("-compound:promotion",), True),
+        ("stopped-clock", ("-partition", "compound:stopped-clock"), True),
+    ],
 )
 def test_no_promotion_if_it_is_excluded_or_outside_a_search(next_kind, faults, is_search):
     scenario = make_scenario(next_kind)
@@ -176,3 +182,20 @@ def test_a_short_absence_needs_a_promotion_only_after_a_crash_point(monkeypatch,
     scenario = make_scenario()
     _, starts_ns = run(replace(scenario, plan=replace(scenario.plan, rate=30)), followers_serve=False)
     assert ("promotion" in starts_ns) is is_promoted
+
+
+def test_a_delayed_update_waits_for_a_worker_that_was_taken_meanwhile():
+    writes = [PlannedOp(0, worker, "kv", "write", "k", worker) for worker in (1, 2)]
+    log = create_empty_run_log(PLAN, ())
+    inspector = create_run_loop_state(
+        PLAN, FakeCluster(NODES), MemoryRecording(), log, SilentProgress(), writes
+    ).inspector
+    for op in (Op("kv", "write", "k", 0), Op("kv", "read", "k", None)):
+        inspector.observe(
+            op, replace(op, type="ok"), Completion(op="", worker=0, attempts=(OperationAttempt("n1", 200),))
+        )
+    inspector.request_inspection("n1", 0)
+    assert inspector.next_invocation(0, [1, 2]) is None
+    assert inspector.next_due_ns([2]) > SECOND
+    assert inspector.next_invocation(SECOND, [2]).op.value == 2
+    assert inspector.next_invocation(SECOND, [1]).op.value == 1
