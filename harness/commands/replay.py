@@ -100,11 +100,8 @@ def replay_saved_run(
 ) -> None:
     if cluster:
         cluster = parse_cluster_type(cluster)
-    if times < 1:
-        raise UsageError(f"--times must be 1 or more, not {times}")
     budget_seconds = parse_budget_seconds(budget)
-    if budget_seconds and times > 1:
-        raise UsageError("give either --budget, which stops when the failure is back, or --times, which counts it")
+    _validate_times(times, budget_seconds)
     source = change_store_settings(load_run_or_scenario_to_replay(Path(out), run), tuple(options))
     if skip_adapter_check:
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
@@ -134,6 +131,13 @@ def replay_saved_run(
             replay_with_varied_timing(source, world or 1, times, folder, build, progress), json=json
         )
     _print_exact_replay_and_exit(replay_in_simulator(source, folder, build, progress, sys.argv[1:]), json=json)
+
+
+def _validate_times(times: int, budget_seconds: float | None) -> None:
+    if times < 1:
+        raise UsageError(f"--times must be 1 or more, not {times}")
+    if budget_seconds and times > 1:
+        raise UsageError("give either --budget, which stops when the failure is back, or --times, which counts it")
 
 
 def _print_exact_replay_and_exit(replay: SimulatedReplay, *, json: bool) -> NoReturn:
