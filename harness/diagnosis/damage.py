@@ -13,7 +13,12 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY, PERMANENT_KEY_GONE
 from splitbrain.checker.ordered.anomalies import REVISION_REUSED, REVISION_WENT_BACK
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, AMBIGUOUS_REVISIONS, RULES_OF_REVISIONS
+from splitbrain.harness.diagnosis.anomalies import (
+    AFTER_CRASH,
+    AMBIGUOUS_REVISIONS,
+    RULES_OF_REVISIONS,
+    get_anomaly_type,
+)
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import RunFacts, get_time_ns
 from splitbrain.harness.diagnosis.node_roles import RESTARTED
@@ -58,10 +63,19 @@ def _infer_loss(finding: Finding) -> Iterator[Finding]:
 def _infer_divergence(findings: Sequence[Finding], facts: RunFacts) -> Iterator[Finding]:
     """Nodes often disagree on revisions long before a value differs, and overwrites can make the values equal again."""
     disputes = [each for each in findings if each.rule in RULES_OF_REVISIONS and each.role is None]  # not lagging reads
-    disputes = [each for each in disputes if not facts.list_upheavals(each)]
+    has_diverged = any(each.check == Check.REPLICAS or each.rule == rules.DIVERGED for each in findings)
+    # Across an upheaval, a rollback explains a dispute too. In a diverged run, that takes some sign of a loss.
+    losses = [each for each in findings if get_anomaly_type(each.rule).canonical_name in {rules.LOST, rules.VANISHED}]
+    rollbacks = {upheaval for loss in losses for upheaval in facts.list_upheavals(loss)}
+
+    def may_be_rollback(dispute: Finding) -> bool:
+        upheavals = facts.list_upheavals(dispute)
+        return not rollbacks.isdisjoint(upheavals) if has_diverged else bool(upheavals)
+
+    disputes = [each for each in disputes if not (may_be_rollback(each) or facts.spans_crash_of_all(each))]
     are_between_nodes = [len(facts.list_nodes(each)) > 1 for each in disputes if each.rule in AMBIGUOUS_REVISIONS]
     is_each_node_consistent = len(are_between_nodes) >= MIN_DISPUTES and all(are_between_nodes)
-    if is_each_node_consistent or any(each.check == Check.REPLICAS or each.rule == rules.DIVERGED for each in findings):
+    if is_each_node_consistent or has_diverged:
         headline = "Diverged: the nodes disagree on the revisions of changes"
         for dispute in sorted(disputes, key=get_time_ns):
             if len(facts.list_nodes(dispute)) > 1:

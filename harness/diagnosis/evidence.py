@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from splitbrain.checker.ordered.anomalies import REVISION_WENT_BACK
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure, needs_conditions
 from splitbrain.harness.diagnosis.observation import Observation
@@ -151,7 +152,10 @@ def _select_runs_with_verdict(signatures: Collection[str], observations: Iterabl
         if own:
             conditions = frozenset.intersection(*(sighting.failure.conditions.expand() for sighting in own))
             suspects = frozenset.union(*(sighting.suspects.expand() for sighting in own))
-            details = frozenset(parse_signature(signature).detail for signature in signatures)
+            # In `revision-went-back/read`, the detail stands for all kinds of read.
+            details = frozenset(
+                each.detail for each in map(parse_signature, signatures) if each.rule != REVISION_WENT_BACK
+            )
             yield _Run(
                 observation.run,
                 conditions,

@@ -117,9 +117,10 @@ def _iter_reach_of_wrong_state(finding: Finding, facts: RunFacts) -> Iterator[Sc
         yield from (Scope(Link.ROLLBACK, upheaval) for upheaval in upheavals)
     if finding.key and finding.rule != rules.STALE_OR_LOST:  # Without an upheaval, that may be the effect itself.
         yield Scope(Link.KEY, finding.key, onset_ns, shown_ns)
-    if finding.rule == rules.DIVERGED:
-        nodes = facts.list_nodes(finding) if finding.update_index is None else [finding.node]  # Either may be wrong.
-        yield from (Scope(Link.NODE, node, onset_ns - facts.margin_ns) for node in nodes)
+    if finding.rule == rules.DIVERGED and finding.update_index is None:  # Either response may be the wrong one.
+        yield from (Scope(Link.NODE, node, since_ns - facts.margin_ns) for node in facts.list_nodes(finding))
+    elif finding.rule == rules.DIVERGED:
+        yield Scope(Link.NODE, finding.node, onset_ns - facts.margin_ns)
     elif get_anomaly_type(finding.rule).is_damage:
         for offset in (-1, 0, 1):
             yield Scope(Link.GAP, (finding.node, since_ns // facts.margin_ns + offset), onset_ns)

@@ -79,3 +79,8 @@ def test_an_anomaly_of_one_kind_of_request_needs_that_kind():
     observations = [Observation("run", seen.conditions, (Sighting(seen),))]
     assert learn_conditions([seen.signature], observations).conditions.requests == ("put:if-absent",)
     assert not learn_conditions(["condition-ignored"], observations).needed
+
+
+def test_a_revision_that_goes_back_in_any_read_does_not_need_the_request_of_that_name():
+    seen = Failure("revision-went-back/read", ConditionSet(requests=("read", "scan")))
+    assert not learn_conditions([seen.signature], [Observation("run", seen.conditions, (Sighting(seen),))]).needed

@@ -153,6 +153,23 @@ def test_disputed_revisions_may_prove_a_divergence(nodes: str, others: list[str]
 
 
 @pytest.mark.parametrize(
+    "others, expected",
+    [
+        (["replicas n1 a 70-70"], {"updates-diverged"}),
+        (["replicas n1 a 70-70", "lost-update n3 a 39-41"], {"lost-update", "key-omitted"}),
+        ([], {"watch-diverged", "key-omitted"}),
+    ],
+)
+def test_divergence_dates_from_a_dispute_that_shows_only_after_an_election(
+    others: list[str], expected: set[str]
+) -> None:
+    texts = ["watch-diverged n2 a 35-41", "key-omitted n2 b 35-36", *others]
+    findings = [replace(parse_finding(text), proof=(0,), role=None) for text in texts]
+    facts = replace(FACTS, responders={0: "n1"})
+    assert {each.rule for each in separate_symptoms(name_damage(findings, facts), facts)[0]} == expected
+
+
+@pytest.mark.parametrize(
     "exited, unresponsive, signatures",
     [("n1 n2", "n1 n2 n3", "exit"), ("n1", "n1 n2 n3", "exit liveness"), ("n1 n2", "n3", "exit liveness")],
 )
