@@ -18,6 +18,7 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.workloads.adapter_checks import UpdateProbe
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.request_kinds import select_request_kinds
 
 # The maximum number of elements to dequeue when the check reads a whole queue. A limit is needed because a broken queue
 # may never become empty.
@@ -112,7 +113,8 @@ def _is_supported(fixture: CheckFixture, probe: UpdateProbe) -> bool:
     if probe.f == "transact" and probe.value[0][0] not in fixture.supported_transaction_updates:
         return False
     for workload in WORKLOADS.values():
-        if any(workload.asked(f) == probe.f for f in workload.optional_operations & set(fixture.skipped_requests)):
+        skipped = select_request_kinds(workload.optional_operations, fixture.skipped_requests)
+        if any(workload.asked(f) in probe.required_methods for f in skipped):
             return False
     return fixture.has_methods(*probe.required_methods)
 

@@ -69,11 +69,12 @@ LOAD_TIMEOUT_SECONDS = 20.0
 # The timeout for an adapter's `prepare` method. It is long because that method may compile the store.
 PREPARE_TIMEOUT_SECONDS = 600.0
 EXIT_USAGE_ERROR = 2
-# The methods that shipped adapters got after the write whose keys they use.
-METHODS_BY_WRITE = {
-    "write": ("delete",),
-    "lease_put": ("lease_put_if_absent", "lease_key_exists", "lease_scan"),
-    "expiry_put": (
+# The methods that shipped adapters got later, by the earlier methods with which they have to agree.
+DEPENDENT_METHODS = {
+    ("write",): ("delete",),
+    ("ordered_scan",): ("lease_scan", "expiry_scan"),
+    ("lease_put", "lease_get"): ("lease_put_if_absent", "lease_key_exists", "lease_scan"),
+    ("expiry_put", "expiry_get"): (
         *("expiry_put_if_absent", "expiry_put_if_exists", "expiry_increment"),
         *("expiry_delete", "expiry_key_exists", "expiry_scan"),
     ),
@@ -406,10 +407,10 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
 
 
 def _list_outdated_methods(adapter_class: type[System], methods: set[str]) -> list[str]:
-    """Returns the methods that a user's adapter inherits from a shipped one, although it overrides their write.
+    """Returns the methods that a user's adapter inherits from a shipped one, although it overrides what they rely on.
 
     The harness must not use them. A new `write` may store keys in a different place, where the inherited `delete` would
-    not find them.
+    not find them. A new get may be what makes the store's reads linearizable.
     """
 
     def is_shipped(method: str) -> bool:
@@ -417,8 +418,11 @@ def _list_outdated_methods(adapter_class: type[System], methods: set[str]) -> li
         is_shared = owner.__module__.startswith(CLIENTS_PACKAGE)
         return is_shared or Path(inspect.getfile(owner)).resolve().parent in SHIPPED_FOLDERS
 
-    overridden = [write for write in METHODS_BY_WRITE if write in methods and not is_shipped(write)]
-    return [name for write in overridden for name in METHODS_BY_WRITE[write] if name in methods and is_shipped(name)]
+    outdated = []
+    for earlier, dependents in DEPENDENT_METHODS.items():
+        if any(hasattr(adapter_class, name) and not is_shipped(name) for name in earlier):
+            outdated += [name for name in dependents if name in methods and is_shipped(name)]
+    return outdated
 
 
 class _OptionalDeclarations(TypedDict):

@@ -39,6 +39,14 @@ def test_requests_on_leased_keys_are_off_where_they_would_accuse_a_subclass():
         def lease_put(self, node, key, value, lease):
             super().lease_put(node, f"app/{key}", value, lease)
 
+    class FencedReads(EtcdExtended):
+        def lease_get(self, node, key):
+            self.write(node, "fence", "1")
+            return super().lease_get(node, key)
+
+    class NoListings(EtcdExtended):
+        ordered_scan = None
+
     class StaleListings(EtcdExtended):
         scans_are_fresh = False
 
@@ -47,8 +55,8 @@ def test_requests_on_leased_keys_are_off_where_they_would_accuse_a_subclass():
         return plan.disabled_requests.keys() & plan.list_request_kinds()
 
     assert not list_disabled(EtcdExtended())
-    assert list_disabled(Prefixed()) == {"write:if-absent", "read:exists", "scan:timed"}
-    assert list_disabled(StaleListings()) == {"scan:timed"}
+    assert list_disabled(Prefixed()) == list_disabled(FencedReads()) == {"write:if-absent", "read:exists", "scan:timed"}
+    assert list_disabled(StaleListings()) == list_disabled(NoListings()) == {"scan:timed"}
 
 
 def test_settings_are_not_varied_if_a_subclass_keeps_them_from_etcd():
