@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -27,6 +28,7 @@ NEVER_EXPIRED = "never-expired"
 _HEADLINES = {
     EXPIRED_EARLY: "Gone early: {node} did not find {key} before its time was up",
     PERMANENT_KEY_GONE: "Key gone: {node} did not find {key}, which had no lease and no time to live",
+    SCAN: "Key omitted: {node} did not list {key}, which had to exist",
     SURVIVED_REVOCATION: "Revocation ignored: {node} returned {key} after its lease was revoked",
     CAME_BACK: "Key came back: {node} found {key} again after it was gone",
     NEVER_EXPIRED: "Not expired: {node} still returned {key} long after its time was up",
@@ -60,12 +62,15 @@ class LeaseAnomaly(NamedTuple):
 def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
     """Counts each rule, and explains its earliest violation."""
     anomalies = sorted(anomalies, key=lambda anomaly: anomaly.read.returned or 0)
-    verdict.occurrences += map(_describe_occurrence, sample_evenly(anomalies, lambda anomaly: anomaly.rule))
+    # If only listings lack keys, the timers may be right. A mark of that must not cover keys that are really gone.
+    rules_of_listings = {EXPIRED_EARLY, PERMANENT_KEY_GONE} - {each.rule for each in anomalies if each.read.f != SCAN}
+    describe = partial(_describe_occurrence, rules_of_listings)
+    verdict.occurrences += map(describe, sample_evenly(anomalies, lambda anomaly: anomaly.rule))
     for anomaly in anomalies:
         if anomaly.rule in verdict.anomalies:
             verdict.anomalies[anomaly.rule]["count"] += 1
             continue
-        example = _describe_occurrence(anomaly)
+        example = describe(anomaly)
         verdict.anomalies[anomaly.rule] = {"count": 1, "forbidden": True, "example": msgspec.to_builtins(example)}
         add_loss_windows(verdict.anomalies[anomaly.rule]["example"], verdict.occurrences)
         if verdict.verdict != INVALID:
@@ -74,16 +79,18 @@ def add_anomalies(verdict: Verdict, anomalies: Sequence[LeaseAnomaly]) -> None:
             verdict.core, verdict.first_impossible = [op.as_dict() for op in anomaly.core], anomaly.read.as_dict()
 
 
-def _describe_occurrence(anomaly: LeaseAnomaly) -> Occurrence:
+def _describe_occurrence(rules_of_listings: set[str], anomaly: LeaseAnomaly) -> Occurrence:
     rule, read, _, start_ns, may_be_loss = anomaly
     key = "nil" if read.key is None else str(read.key)
     explanation = " ".join(map(_describe_operation, anomaly.core))
     if rule == NEVER_EXPIRED:
         quiet = f"{read.value['quiet']:g} s without a fault or a new leader"
         explanation = f"The key {key} was still there after {quiet}. {explanation}"
+    kind = SCAN if rule in rules_of_listings else ""
     return Occurrence(
         rule=rule,
-        headline=_HEADLINES[rule].format(node=read.node or "the store", key=key),
+        kind=kind,
+        headline=_HEADLINES[kind or rule].format(node=read.node or "the store", key=key),
         explanation=explanation,
         key=key,
         node=read.node,

@@ -175,7 +175,8 @@ class KeyCheck:
             if (anomaly := self._check_visibility(write, read)) is None:
                 return None
             anomalies.append(anomaly)
-        return anomalies[-1]
+        # A clock fault excuses only a key that came back, so no other anomaly may take its place.
+        return next((each for each in reversed(anomalies) if each.rule == CAME_BACK), anomalies[-1])
 
     def _check_visibility(self, write: Op, read: Op) -> LeaseAnomaly | None:
         if _is_refused(write):

@@ -39,6 +39,14 @@ CASES = {
     "maybe added": (TIMED + call("add:timed", 1, type="info") + call("read", 2, None, 8) + call("read", 11), None),
     "maybe added late": (TIMED + call("add:timed", 1, type="info") + call("read", 100, {"quiet": 99}, 1), None),
     "maybe deleted": (TIMED + call("delete:timed", 1, type="info") + call("scan:timed", 2, result=False), None),
+    "back in a clock fault, after another value was deleted": (
+        call("write", 0, LOCK, end=5)
+        + call("write", 1, {"value": 7})
+        + call("delete:timed", 2, result=True)
+        + call("read", 6, since_clock_fault=0)
+        + call("read:exists", 7, result=True, since_clock_fault=0),
+        None,
+    ),
     "both writes came last": (RACE + call("read", 3, None, 7) + call("read", 4, None, 8), rules.NO_ORDER),
     "timer of the overwritten value": (RACE + call("read", 3, None, 7) + call("read", 9), rules.NO_ORDER),
     "timer of the last value": (RACE + call("read", 3, None, 8) + call("read", 9), None),
@@ -82,6 +90,13 @@ def test_pass_mentions_the_clock_fault() -> None:
 def test_pass_states_the_grace_that_it_needed(seconds: float, *, is_late: bool) -> None:
     verdict = check(make_history(TIMED + call("read", seconds, None, 7) + call("read", 17)), make_model("lease"))
     assert any("grace of at least 10 s" in warning for warning in verdict.warnings) == is_late
+
+
+@pytest.mark.parametrize("f, kind", [("scan:timed", "scan:timed"), ("read:exists", "")])
+def test_keys_that_only_listings_lack_are_a_failure_of_their_own(f: str, kind: str) -> None:
+    other_key = [{**event, "key": "other"} for event in call("write", 1, LOCK) + call(f, 3, result=False)]
+    verdict = check(make_history(TIMED + call("scan:timed", 2, result=False) + other_key), make_model("lease"))
+    assert [(each.rule, each.kind) for each in verdict.occurrences] == [("expired-early", kind)] * 2
 
 
 def test_model_is_inferred() -> None:
