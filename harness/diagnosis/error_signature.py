@@ -47,7 +47,7 @@ def error_signature(message: str, frame: str | None = None) -> str:
     The result is used in failure labels such as `exit/<error>`. Colons and slashes are separators in those labels, so
     they are removed too.
     """
-    return _mask_error(message, frame, (*VARIABLE_PARTS, SHORT_HEX_NUMBER))
+    return _mask_error(message.removeprefix("==> "), frame, (*VARIABLE_PARTS, SHORT_HEX_NUMBER))
 
 
 def compute_error_signatures(message: str, frame: str | None = None, *, was_cut: bool = True) -> ErrorSignatures:

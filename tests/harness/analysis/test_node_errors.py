@@ -356,3 +356,7 @@ def test_routine_warning_does_not_name_a_node_that_does_not_serve(run, later, na
     (finding,) = run.analyze_findings()
     assert finding.part == name
     assert "no previous entry" in finding.earlier_error
+
+
+def test_signature_leaves_out_the_arrow_before_an_assertion() -> None:
+    assert error_signature("==> log.c:7 'idx > 0' is not true") == "log.c # 'idx > #' is not true"
