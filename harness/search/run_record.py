@@ -139,7 +139,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         time_ns_by_phase = {step.phase: step.at for step in steps}
         start_ns = time_ns_by_phase.get(FaultPhase.REQUESTED)
         # Follow-ups and unplanned promotions must not use up the time of the kills and the compound faults.
-        if start_ns is None or is_follow_up(fault) or fault.id.startswith(f"{PROMOTION.name}-"):
+        is_promotion = fault.kind == PROMOTION.name and not fault.id.startswith(fault.family)
+        if start_ns is None or is_follow_up(fault) or is_promotion:
             continue
         if time_ns_by_phase.keys() & FINAL_PHASES:
             duration_ns = max(time_ns_by_phase.values()) - start_ns

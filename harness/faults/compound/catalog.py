@@ -120,7 +120,7 @@ COMPOUND = FaultType(
         leader_variant="handover",
         opt_in_variants=tuple(name for name in COMPOUND_FAULTS if name not in BASIC_COMPOUND_FAULTS),
     ),
-    long_name_kinds=tuple(move.name for move in operator_scenarios.MOVES),
+    long_name_kinds=tuple(move.name for move in (*operator_scenarios.MOVES, leader_election_scenarios.PROMOTION)),
     valid_kinds=tuple(COMPOUND_FAULTS),
     parameters=(NumberParameter("seed", 0, MAX_SEED),),
     find_invalid_parameters=find_invalid_compound_parameters,

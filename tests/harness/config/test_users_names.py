@@ -34,7 +34,7 @@ def define_workload(monkeypatch):
     return define
 
 
-@pytest.mark.parametrize("name", ["request", "interrupted-join"])
+@pytest.mark.parametrize("name", ["request", "interrupted-join", "promotion"])
 @pytest.mark.parametrize("faults", ["{}", "{}:n2", "{}:followers", "chaos"])
 def test_custom_fault_keeps_its_name(name, faults, request):
     request.addfinalizer(lambda: resolve_plan(Plan()))
