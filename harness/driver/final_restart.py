@@ -71,7 +71,8 @@ def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> 
         return "a node had run with damaged files"
     if not reads:
         return "none of them can be repeated"
-    if loop.has_lasting_disagreement or any(len(final_results.get(ReadId.from_op(op), ())) > 1 for op in reads):
+    stale = [op for op in reads if may_return_stale_state(op, loop.plan.promises)]
+    if loop.has_lasting_disagreement or any(len(final_results.get(ReadId.from_op(op), ())) > 1 for op in stale):
         return "their results differed"
     return None
 

@@ -19,6 +19,7 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT, OWN_START_EVENT, is_final_restart
 from splitbrain.harness.faults.step import FINAL_RESTART_ID, FOLLOW_UP_SUFFIX
+from splitbrain.harness.faults.storage.disk import DISK
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.search.allowed_faults import (
     excluded_fault_types,
@@ -53,11 +54,11 @@ def has_lasting_state(workload: str) -> bool:
 def prepare_follow_ups(
     plan: Plan, faults: Sequence[Fault], unavailable_types: Collection[str] = ()
 ) -> tuple[Fault, ...]:
-    """Lets the power cuts of compound faults tear a record, and adds the final restart if chaos may kill all nodes."""
+    """Lets the power cuts of compound and disk faults tear a record, and adds the final restart if chaos allows."""
     rng = Random(f"{plan.seed}/nemesis/follow-ups")  # noqa: S311 - not used for security
     schedule = []
     for fault in faults:
-        if fault.family == COMPOUND.name:
+        if fault.family in {COMPOUND.name, DISK.name}:
             fault = replace(fault, parameters={**fault.parameters, "torn_bytes": rng.randint(1, MAX_TORN_BYTES)})
         schedule.append(fault)
     roles = [role for role in list_restartable_roles(plan, "all", unavailable_types) if not role.limits_outages]

@@ -39,6 +39,7 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.power import check_node_files_readable, mark_all_data_durable
+from splitbrain.harness.faults.storage.records import PowerCutParameters
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 
 ERRNO_BY_KIND = {"full": errno.ENOSPC, "failing-sync": errno.EIO}
@@ -53,6 +54,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
     # For each affected node, this holds how many syncs had already failed before this fault began.
     failed_syncs_before: dict[str, int] = {}
     lost: dict[str, Evidence] = {}
+    torn_bytes = PowerCutParameters.from_fault(lifecycle.fault).torn_bytes
 
     def make_syncs_fail() -> bool:
         for node in nodes:
@@ -72,7 +74,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
                     disks.remove_sync_fault(node.name, sync_fault)
                     if disks.sync_counts(node.name).failed == failed_syncs_before[node.name]:
                         node.withdraw_exposure(lifecycle.fault.id)
-                    if losses := disks.cut_power(node.name, 0):
+                    if losses := disks.cut_power(node.name, 0, torn_bytes=torn_bytes):
                         lost[node.name] = losses
                     node.forbid_exit(lifecycle.fault.id)
 

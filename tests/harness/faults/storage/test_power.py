@@ -133,7 +133,7 @@ class RecordingDisks:
         self._record_call("cancel", node)
 
     def cut_power(
-        self, node: str, _seed: int, *, strict_names: bool = False, zero_tails: bool = False
+        self, node: str, _seed: int, *, strict_names: bool = False, zero_tails: bool = False, **_options: int
     ) -> dict[str, Any]:
         self._record_call("strict " * strict_names + "zeroing " * zero_tails + "cut", node)
         return LOSSES
