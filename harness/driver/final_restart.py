@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Iterator, Mapping
 
 from splitbrain.harness.analysis.corrupted_nodes import list_damage_that_nodes_ran_with
@@ -36,6 +37,8 @@ from splitbrain.workloads.load import Invocation
 
 # A correct leader may refuse reads, and a replica may lag, until the next update. So one is sent this often.
 PROBE_INTERVAL_NS = 3 * SECOND
+# The store's revision, in a result. It rises with every probe, and as the last leases expire.
+REVISION = re.compile(r"\('revision', \d+\)")
 NO_PROBE = (
     "after the final restart, reads did not return their earlier results in time\n"
     "the store may have waited for an update; add the workload register or append, which can send one"
@@ -72,7 +75,7 @@ def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> 
     if not reads:
         return "none of them can be repeated"
     stale = [op for op in reads if may_return_stale_state(op, loop.plan.promises)]
-    if loop.has_lasting_disagreement or any(len(final_results.get(ReadId.from_op(op), ())) > 1 for op in stale):
+    if loop.has_lasting_disagreement or any(len(_select_data(final_results, op)) > 1 for op in stale):
         return "their results differed"
     return None
 
@@ -106,7 +109,8 @@ def _await_earlier_results(loop: LoopState, reads: list[Op], earlier: Results) -
         read = ReadId.from_op(op)
         if any((read, node) not in loop.served_convergence_reads for node in loop.nodes_expected_to_serve()):
             return False
-        return results.get(read) == earlier.get(read) or not may_return_stale_state(op, loop.plan.promises)
+        is_unchanged = _select_data(results, op) == _select_data(earlier, op)
+        return is_unchanged or not may_return_stale_state(op, loop.plan.promises)
 
     deadline_ns = loop.new_recovery_deadline()
     probes, probed_ns = _generate_probes(loop), loop.cluster.now()
@@ -126,6 +130,10 @@ def _await_earlier_results(loop: LoopState, reads: list[Op], earlier: Results) -
         if reads:
             wait_before_retry(loop, deadline_ns)
     return reads
+
+
+def _select_data(results: Results, read: Op) -> set[str]:
+    return {REVISION.sub("", result) for result in results.get(ReadId.from_op(read), ())}
 
 
 def _generate_probes(loop: LoopState) -> Iterator[Op]:

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.final_state import order_independent_repr
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import Fault, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
@@ -130,3 +131,14 @@ def test_restart_does_not_stand_in_for_ineffective_faults() -> None:
 def test_restart_is_planned_only_where_chaos_may_kill_all_nodes(changes: dict[str, Any]) -> None:
     assert any(map(is_final_restart, generate_scenario(PLAN).faults))
     assert not any(map(is_final_restart, generate_scenario(replace(PLAN, **changes)).faults))
+
+
+def test_earlier_results_need_not_have_their_earlier_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+    expiries: list[object] = []
+    monkeypatch.setattr("splitbrain.harness.driver.loop.run_phases_after_final_reads", expiries.append)
+    monkeypatch.setattr(
+        "splitbrain.harness.driver.operations.order_independent_repr",
+        lambda value: order_independent_repr({"value": value, "revision": len(expiries)}),
+    )
+    log = run_store(be_empty_for(0), STALE_PLAN)
+    assert 0 < log.history[-1]["t"] - log.last_heal_ns < SECOND // 10
