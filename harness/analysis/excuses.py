@@ -16,7 +16,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.admin.reconfiguration import LEAVING
+from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNCHANGED
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import CompoundParameters
@@ -70,7 +70,10 @@ def _explain_deliberate_exit(log: RunLog, crash: Crash) -> str | None:
     # Go and Rust also assert by panicking, so a clock explains only an abort that speaks of time.
     words = error_signature(crash.message)
     may_be_about_time = crash.kind is CrashKind.DELIBERATE_EXIT or WORD_ABOUT_TIME.search(words)
+    refused_removals = {step.fault for step in log.fault_steps if step.evidence.get(MEMBERS_UNCHANGED)}
     for fault in log.schedule:
+        if fault.id in refused_removals:
+            continue
         steps = [step for step in log.fault_steps if step.fault == fault.id and step.at <= crash.at_ns]
         is_in_force = _is_in_force(steps, since_ns=crash.at_ns - round(EXCUSE_GRACE_NS * log.time_scale))
         if crash.node in find_removed_nodes(steps) or (is_in_force and _has_removed(fault, steps, crash.node)):

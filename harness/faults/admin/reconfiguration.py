@@ -20,6 +20,8 @@ from splitbrain.harness.nodes.cluster_node import JOINING_NODE, PRIMARY_BUILD, C
 ANY_CONFIGURATION_INDEX = -1
 LEAVING = "leaving"
 """The key in a fault's `resolved` for the nodes that it has asked the cluster to remove. These may exit."""
+MEMBERS_UNCHANGED = "members_unchanged"
+"""The key in the evidence of a recovery which says that none of those nodes has been removed after all."""
 # A fault can ruin a node's first start. A learner that has been restarted gets this long to become a voter, times
 # `time_scale`. Then it is removed and added once more. An applicant gets as long to be listed.
 REJOIN_AFTER_SECONDS = 6.0

@@ -8,7 +8,7 @@ from functools import partial
 
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.admin.reconfiguration import LEAVING, would_wipe_second_node
+from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNCHANGED, would_wipe_second_node
 from splitbrain.harness.faults.compound.background_operator import BackgroundOperator
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
@@ -266,6 +266,8 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
 
         def probe_recovery() -> Evidence | None:
             evidence = reconfiguration.restore()
+            if evidence and ran_to_end and not reconfiguration.request_count:
+                evidence[MEMBERS_UNCHANGED] = True
             return evidence if all(map(controls.is_serving, ctx.nodes)) else None
 
         lifecycle.await_recovery(probe_recovery, reconfiguration.describe_state, steps=script.lines)

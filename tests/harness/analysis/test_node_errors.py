@@ -90,6 +90,14 @@ def test_only_the_node_that_a_compound_fault_removes_may_exit(run):
     assert [finding.node for finding in run.analyze_findings()] == ["n2"]
 
 
+def test_request_that_removed_nobody_excuses_no_panic(run):
+    run.add_fault("compound", "n3", 3, 5, "isolated-removal")
+    run.log.fault_steps[0].resolved["leaving"] = ["n1", "n2"]
+    run.log.fault_steps[-1].evidence["members_unchanged"] = True
+    run.exit_node("n1", 4, PANIC, crashed=True)
+    assert [finding.node for finding in run.analyze_findings()] == ["n1"]
+
+
 def test_node_that_was_not_added_again_is_not_accused(run):
     run.add_fault("members", "n1", 3, 5)
     run.log.fault_steps.pop()  # No recovery was seen.
