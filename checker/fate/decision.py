@@ -16,7 +16,7 @@ from .record import Anomaly
 class Ground(Enum):
     """`classifier.py` fills in the sentences."""
 
-    SPLIT = Anomaly.DIVERGED, "{node} showed other updates without it, while another node still showed it."
+    SPLIT = Anomaly.DIVERGED, "{node} showed other updates without it, but another node's last response has it."
     FORK_THEN_SEEN = Anomaly.DIVERGED, "{fork}, yet the update was seen again afterwards."
     LOCAL_FORK = Anomaly.DIVERGED, "{fork}. Other nodes may still have had the update."
     LONE_HOLDER = (

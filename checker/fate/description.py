@@ -27,7 +27,8 @@ _HEADLINES = {
     Anomaly.RESURRECTED: "Resurrected value: {update}{key} was acknowledged{by}, but the value is back",
     Anomaly.DIVERGED: "Diverged: {node} went on without {update}{key}",
     Anomaly.DUPLICATED: "Duplicated update: {node} showed {update}{key} more than once",
-    Anomaly.FAILED_UPDATE: "Failed update took effect: {update}{key} was reported as failed{by}",
+    # It names no node, because any attempt may have taken effect, and `node` is only that of the last one.
+    Anomaly.FAILED_UPDATE: "Failed update took effect: {update}{key} was reported as failed",
     Anomaly.VANISHED: "Unacknowledged update vanished: {update}{key} was read, and is gone",
     Anomaly.STALE: "Stale read: {node} responded without {update}{key}",
     Anomaly.UNDECIDED: "Stale read or lost {noun}: {node} responded without {update}{key}",

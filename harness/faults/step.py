@@ -19,6 +19,7 @@ from splitbrain.harness.util.units import MILLISECOND
 RECORDING_DELAY_NS = 100 * MILLISECOND  # how far a step's recorded start and end may be from the real ones
 FOLLOW_UP_SUFFIX = "-follow-up"
 FINAL_RESTART_ID = "final-restart"
+LEADER_LINE = "{} leads"  # what a compound fault records when it sees a leader
 
 
 class Effect(StrEnum):
@@ -57,6 +58,7 @@ class FaultStep(msgspec.Struct, frozen=True):
     # Of the lost files, those that ext4 would probably have kept, by node and path.
     safeguards: dict[str, dict[str, Ext4Safeguard]] = {}
     torn_files: dict[str, list[str]] = {}  # those that kept a part of what was appended, by node
+    has_reverted_names: bool = False  # whether a power cut undid the creation, rename or removal of a file
 
     @property
     def takes_nodes_down(self) -> bool:

@@ -120,7 +120,7 @@ class NodeInterval(msgspec.Struct, frozen=True):
     term: int = 0
 
     def contains_time(self, at_ns: int) -> bool:
-        return self.start_ns <= at_ns <= (self.end_ns or at_ns)
+        return self.start_ns <= at_ns and (self.end_ns is None or at_ns <= self.end_ns)
 
 
 class BrokenInvariantAt(msgspec.Struct, frozen=True):

@@ -286,3 +286,13 @@ def test_generated_history_never_gets_a_wrong_anomaly(model: str, defect: str, p
                 allowed.add(Anomaly.STALE)  # Until the node shows a later update, that is all there is to see.
             assert verdict.fate is None or verdict.fate.anomaly in allowed, (seed, final_reads)
             assert verdict.fate is not None or not (keeps_evidence and final_reads), seed
+
+
+def test_failed_update_is_not_blamed_on_the_node_of_its_last_attempt() -> None:
+    fate = find_fate("append", "1a1! 2r[1]")
+    assert fate.headline == "Failed update took effect: the append of 1 on key k was reported as failed"
+
+
+def test_earlier_final_read_is_not_called_simultaneous() -> None:
+    fate = find_fate("append", "1a1 1a2 1R[1,2] 2R[2]")
+    assert fate.reason == "n2 showed other updates without it, but another node's last response has it."

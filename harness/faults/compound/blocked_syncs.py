@@ -25,7 +25,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
     ScriptAbortedError,
 )
 from splitbrain.harness.faults.process.clock import call_on_each_process_clock
-from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.faults.step import LEADER_LINE, Effect
 from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, ClockBusyError
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
@@ -247,7 +247,7 @@ async def release_syncs_one_by_one_until_elected(
         # A node may have sent messages just before its sync was blocked. The sleep lets those messages arrive.
         await script.sleep(TRAP_POLL_SECONDS if release_queue else LEADER_POLL_SECONDS / 2)
         if leader := script.current_leader(list(blocker_by_node)):
-            script.record_line(f"{leader} leads")
+            script.record_line(LEADER_LINE.format(leader))
             return blocker_by_node[leader]
         if release_queue:
             release_queue.pop(0).advance_to_next_call()

@@ -19,7 +19,7 @@ from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.compound.fault_injection_interface import ClusterControls, Injection
 from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.faults.recording.recorder import StepStart
-from splitbrain.harness.faults.step import Effect, find_most_affected_nodes, format_clause
+from splitbrain.harness.faults.step import LEADER_LINE, Effect, find_most_affected_nodes, format_clause
 from splitbrain.harness.faults.targets import list_links_to_or_from_nodes
 from splitbrain.harness.util.text import join_with_and
 
@@ -236,7 +236,7 @@ class Script:
                 self.record_line(f"no leader appeared within {timeout_seconds:.3g} s")
                 raise NoLeaderError
             await self.sleep(LEADER_POLL_SECONDS)
-        self.record_line(f"{leader} leads")
+        self.record_line(LEADER_LINE.format(leader))
         return leader
 
     async def wait_for_stable_leader(self) -> str:

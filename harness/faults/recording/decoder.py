@@ -70,5 +70,6 @@ def _add_losses(fault: RecordedFault, steps: list[FaultStep]) -> list[FaultStep]
                     lost_files={**step.lost_files, node: losses.damaged_paths},
                     safeguards={**step.safeguards, node: losses.safeguards},
                     torn_files={**step.torn_files, node: losses.torn_paths},
+                    has_reverted_names=step.has_reverted_names or losses.reverted_name_count > 0,
                 )
     return steps

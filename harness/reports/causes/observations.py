@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
-from splitbrain.harness.faults.step import RECORDING_DELAY_NS, Effect, FaultStep, format_clause
+from splitbrain.harness.faults.step import LEADER_LINE, RECORDING_DELAY_NS, Effect, FaultStep, format_clause
 from splitbrain.harness.nodes.crash_kinds import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
@@ -182,7 +182,7 @@ def _describe_response(run: RunFiles, operation: RecordedOperation, incident: In
     if role := _describe_role(run, operation, incident.start_ns):
         node += f" ({role})"
     if was_refused(operation):
-        return f"{node} refused {request}"
+        return f"{node} refused {request}{_describe_other_attempts(operation)}"
     if operation.invocation.f == "txn" and operation is not incident.update:
         return f"{node} completed {request}"
     if operation.is_read:
@@ -193,6 +193,13 @@ def _describe_response(run: RunFiles, operation: RecordedOperation, incident: In
     if operation.has_result and operation.invocation.value is None:
         return f"{node} returned {format_result(operation, MAX_VALUE_LENGTH)} for {request}"
     return f"{node} acknowledged {request}"
+
+
+def _describe_other_attempts(operation: RecordedOperation) -> str:
+    attempts = operation.completion.attempts if operation.completion else []
+    tried = dict.fromkeys(attempt.get("node") for attempt in attempts)
+    others = [node for node in tried if node and node != operation.node]
+    return f" (also tried at {join_with_and(others)} since {format_time(operation.start_ns)})" if others else ""
 
 
 def _name_request(operation: RecordedOperation, fate: Fate | None) -> str:
@@ -212,8 +219,12 @@ def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: 
     in_force = [step for step in steps if step.spans(start_ns - RECORDING_DELAY_NS, end_ns)]
     if not operation.is_read and any(step.effect is Effect.DISK_ERROR and node in step.nodes for step in in_force):
         return " while its syncs failed"
-    cut_peers = {peer for step in in_force if step.effect is Effect.CUT_OFF for peer in step.list_affected_peers(node)}
+    cuts = [step for step in in_force if step.effect is Effect.CUT_OFF]
+    cut_peers = {peer for step in cuts for peer in step.list_affected_peers(node)}
     if peers := list_unreachable_required_peers(run, node, sorted(cut_peers)):
+        directions = {"to" if link[0] == node else "from" for step in cuts for link in step.links if node in link}
+        if len(directions) == 1:
+            return f" while its links {directions.pop()} {join_with_and(peers)} were cut"
         return f" while cut off from {join_with_and(peers)}"
     pause_ends_ns = [step.end_ns for step in steps if step.effect is Effect.PAUSE and node in step.nodes]
     if any(at_ns is not None and start_ns <= at_ns <= end_ns + RECORDING_DELAY_NS for at_ns in pause_ends_ns):
@@ -233,7 +244,7 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
     if is_claiming and election.node == node:
         if newly_elected - {node}:
             return "leader, replaced at about that time"
-        return f"leader since {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
+        return f"leader by {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
     if node in newly_elected:
         return "elected at about that time"
     if is_claiming and any(
@@ -246,7 +257,13 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
     if any(claim.contains_time(operation.start_ns) for claim in claims):
         # Without a successor, the node may only have been paused or killed while its response was on the way.
         return "leader when the request was sent" if election.node == node else "deposed during the request"
-    return None if election.node == node else f"the last node seen to lead was {election.node}"
+    if election.node == node:
+        return None
+    # A compound fault polls more often than the harness, and so can see a brief leadership that has no election event.
+    records = (record for fault in run.faults for record in fault.phases if election.start_ns < record.at_ns <= at_ns)
+    if seen_ns := [record.at_ns for record in records if record.evidence.get("line") == LEADER_LINE.format(node)]:
+        return f"seen to lead at {format_time(max(seen_ns))}"
+    return f"the last node seen to lead was {election.node}"
 
 
 def _list_newly_elected(run: RunFiles, operation: RecordedOperation) -> set[str]:

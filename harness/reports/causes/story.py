@@ -160,6 +160,8 @@ def _describe_losses(incident: Incident, step: FaultStep) -> str:
     if step.effect is not Effect.POWER_CUT:
         return ""
     if not step.has_lost_data:
+        if step.has_reverted_names:
+            return "; unsynced changes to file names were undone"
         return "; no file lost data" if step.lost_files.keys() == set(step.nodes) else ""
     losers = [node for node, paths in sorted(step.lost_files.items()) if paths]
     if incident.symptom is Symptom.NODE_FAILURE and incident.witness in losers:

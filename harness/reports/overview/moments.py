@@ -23,6 +23,7 @@ from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
     find_disputed_element,
     find_wrong_response,
+    get_result,
     list_counterexample_operations,
 )
 from splitbrain.harness.reports.overview.responses import MAX_TEXT_LENGTH, Response, describe_response
@@ -133,6 +134,8 @@ def _iter_incident_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
         yield make_response_moment(response, MomentKind.UPDATE, caption)
     if incident.last_good:
         caption = "last good" if fate or not wrong else ""
+        if fate and fate.earlier_wrong and (fate.earlier_wrong.return_time or 0) <= incident.last_good.last_event_ns:
+            caption = "last seen"  # It has this update, but may lack another.
         yield make_response_moment(describe_response(incident.last_good, key, element), MomentKind.GOOD, caption)
 
 
@@ -145,7 +148,10 @@ def _iter_evidence_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
             (fate.seen_again, MomentKind.GOOD, "seen later"),
         ):
             if event and event.invoke_index in operations:
-                response = describe_response(operations[event.invoke_index], fate.key, element)
+                operation = operations[event.invoke_index]
+                result = get_result(operation)
+                is_about_another = kind is MomentKind.WRONG and isinstance(result, list) and element in result
+                response = describe_response(operation, fate.key, None if is_about_another else element)
                 yield make_response_moment(response, kind, caption)
     elif incident.first_wrong:
         for operation in list_counterexample_operations(run)[-MAX_COUNTEREXAMPLE_MOMENTS:]:

@@ -72,7 +72,7 @@ def test_lost_write_names_the_new_leader_of_its_own_shard(tmp_path):
         (5.1, 5.11, "read", None, 1, "west3"),
     ]
     run = read_sharded_run(tmp_path, [*FAILOVER_IN_EAST, (3.01, "west2", 2)], lost_write)
-    assert "west2 (leader since 3.010 s)" in " ".join(tell_story(run).lines)
+    assert "west2 (leader by 3.010 s)" in " ".join(tell_story(run).lines)
 
 
 def test_outage_after_a_leader_kill_does_not_end_with_a_write_in_another_shard(tmp_path):

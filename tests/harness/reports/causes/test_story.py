@@ -60,7 +60,7 @@ def test_story_leads_with_the_suspect_and_then_follows_the_time(load):
         ),
         "2.010 s: n1 (leader) acknowledged write 2.",
         "2.200 s: n2 was killed (down until 2.400 s).",
-        "9.010 s: wrong response: n2 (leader since 4.000 s) returned 1.",
+        "9.010 s: wrong response: n2 (leader by 4.000 s) returned 1.",
     ]
 
 
@@ -525,3 +525,49 @@ def test_counterexample_has_the_update_of_the_headline(load):
     run = load(LOST_WRITE)
     run.invalid_verdict["core"] = []
     assert "write 2" in [row.operation for row in build_counterexample_table_rows(run)]
+
+
+def test_power_cut_that_undid_a_rename_is_not_called_harmless(load):
+    cut = node_fault("power", ["n1"], 2.5, 2.7, lost={"n1": {"paths": [], "names": 2}})
+    assert tell_story(load(LOST_WRITE, cut)).opening[0].endswith("; unsynced changes to file names were undone.")
+
+
+@pytest.mark.parametrize(
+    "edges, direction", [([["n1", "n2"], ["n1", "n3"]], "to"), ([["n2", "n1"], ["n3", "n1"]], "from")]
+)
+def test_one_way_cut_is_told_with_its_direction(load, edges, direction):
+    partition = isolation("n1", 2, 4)
+    partition.resolved["edges"] = edges
+    lines = tell_story(load(STALE_READ_AT_N1, partition)).lines
+    assert f"3.110 s: wrong response: n1 returned 1 while its links {direction} n2 and n3 were cut." in lines
+
+
+def test_leadership_that_ended_at_time_zero_does_not_last_forever(load):
+    run = load(STALE_READ_AT_N1, leaders=[(-1, "n1"), (2.5, "n2")])
+    run.cluster_events.append({"t": 0, "node": "n1", "kind": "resigned"})
+    assert "3.110 s: wrong response: n1 (the last node seen to lead was n2) returned 1." in tell_story(run).lines
+
+
+@pytest.mark.parametrize(
+    "seconds, role", [(2.9, "seen to lead at 2.900 s"), (2.4, "the last node seen to lead was n2")]
+)
+def test_leader_that_only_a_compound_fault_saw_counts_as_seen(load, seconds, role):
+    fault = make_fault("compound", {}, step(seconds, line="n1 leads"), step(4, line="n1 leads"))
+    story = tell_story(load(STALE_READ_AT_N1, fault, leaders=[(2.5, "n2")]))
+    assert f"3.110 s: wrong response: n1 ({role}) returned 1." in story.lines
+
+
+def test_refusal_names_the_other_nodes_that_were_tried(load):
+    run = load([(2.0, 4.0, "append", 1, 1, "n2"), (5.0, 5.01, "read", None, [1, 1], "n3")], model="append")
+    run.operations[0].completion.type = "fail"
+    run.operations[0].completion.attempts = [{"node": node} for node in ("n3", "n1", "n3", "n2")]
+    assert "n2 refused append 1 (also tried at n3 and n1 since 2.000 s)." in " ".join(tell_story(run).lines)
+
+
+def test_response_that_lacks_another_element_is_neither_good_nor_wrong_for_having_this_one(load):
+    appends = [(value, value + 0.01, "append", value, value, "n3") for value in (1, 2)]
+    results = [([2], "n2"), ([2], "n2"), *[([1], node) for node in ("n1", "n2", "n3")] * 4]
+    reads = [(at, at + 0.01, "read", None, *result) for at, result in enumerate(results, start=3)]
+    run = load([*appends, *reads], model="append")
+    captions = [(moment.caption, moment.text) for moment in draw_picture(run, tell_story(run)).list_columns()]
+    assert captions[1:4] == [("wrong", "[2]"), ("last seen", "has 2"), ("wrong", "lacks 2")]
