@@ -22,7 +22,7 @@ SOME_VALUE = object()
 
 
 def is_read(op: Op) -> bool:
-    return op.type == OK and op.f != "write" and op.f not in TTL_CHANGES
+    return op.type == OK and (op.f in QUERIES or op.f in {CREATE, REPLACE, ADD, DELETE})
 
 
 def is_update(op: Op) -> bool:

@@ -99,6 +99,14 @@ def test_keys_that_only_listings_lack_are_a_failure_of_their_own(f: str, kind: s
     assert [(each.rule, each.kind) for each in verdict.occurrences] == [("expired-early", kind)] * 2
 
 
+def test_requests_on_a_lease_are_not_explained_as_reads_of_a_key() -> None:
+    granted, renewed = (
+        check(make_history(CASES[name][0]), make_model("lease")).reason for name in ("within the promise", "renewed")
+    )
+    assert "found the key" not in granted
+    assert "granted 10 s" in renewed
+
+
 def test_model_is_inferred() -> None:
     assert infer_model_name(make_history(LEASED + call("read", 2))) == "lease"
 
