@@ -15,7 +15,7 @@ from splitbrain.harness.diagnosis.findings import sort_root_causes_first
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation, read_experiment
+from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation, describe_need, read_experiment
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.runner.run_result import RunResult
 
@@ -30,6 +30,7 @@ class RunGroup(msgspec.Struct, frozen=True):
     needs: ConditionSet = ConditionSet()
     evidence: list[str] = []  # one line for each needed condition
     came_without: ConditionSet = ConditionSet()  # what earlier groups with this signature need
+    leads: list[str] = []  # one line for each condition that may be needed
 
     @property
     def title(self) -> str:
@@ -75,12 +76,16 @@ def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGro
         return None
     example = next((result for result in own.values() if is_mainly_about(result, learned.signature)), None)
     experiment = read_experiment(Path(example.run)) if example else None
+    # The experiment may know more, from earlier searches.
+    decided = experiment.needs.expand() if experiment else frozenset()
+    leads = [lead for lead in learned.evidence.leads if lead.condition not in decided]
     return RunGroup(
         learned.signature,
         list(own),
         (example or own[min(own)]).run,
         experiment.summary if experiment else None,
         learned.evidence.conditions,
-        [support.describe() for support in learned.evidence.needed],
+        [describe_need(support) for support in learned.evidence.needed],
         learned.came_without,
+        [f"may need {lead.condition.describe()}: {lead.counts} (not yet confirmed)" for lead in leads],
     )

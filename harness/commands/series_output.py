@@ -62,9 +62,9 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
     for group in summarize_groups(results):
         runs = _format_run_numbers(group.runs) if group.runs else "in an experiment"
         details.append(f"{runs}: {group.title}")
-        details += [f"    {line}" for line in group.evidence]
+        details += [f"    {line}" for line in (*group.evidence, *group.leads)]
         if group.experiment:
-            details += [f"    {line}" for line in group.experiment.lines]
+            details += [f"    {line}" for line in group.experiment.list_lines_without(group.needs)]
         page = Path(group.run, "report.html")
         details.append(f"    {relative_to_cwd(page if page.is_file() else page.parent)}")
     headline = f"{format_count(len(results), 'run')}: {format_outcome_counts(outcomes)}"

@@ -4,6 +4,7 @@ A *candidate* is a condition that came before every sighting of the failure: one
 *control* is a complete run that lacked the candidate, and had the next wider condition. So only runs with plain kills
 can show that a power cut is needed. A candidate is *needed* if it is unlikely that the failure has spared all controls
 by chance (Fisher's exact test). An anomaly that is named after a kind of request needs that kind by definition.
+A *lead* is an undecided candidate that would pass the test if it were the only one.
 """
 
 from __future__ import annotations
@@ -38,9 +39,8 @@ class Support(msgspec.Struct, frozen=True):
     runs: int  # those with the condition
     controls: int
     suspected: int  # the sightings that had it among their suspects
-    # The chance of such counts if the condition does not matter. Unless it was mostly a suspect, this is multiplied by
-    # the number of conditions of its kind that the runs differ in, of which some fit by luck.
-    chance: float
+    p_value: float  # the chance of such counts if the condition does not matter
+    candidate_count: int  # the conditions of its kind that the runs differ in, of which some fit by luck
     names_anomaly: bool = False
 
     @property
@@ -48,14 +48,25 @@ class Support(msgspec.Struct, frozen=True):
         return 2 * self.suspected > self.failed
 
     @property
+    def chance(self) -> float:
+        return self.p_value if self.is_suspect else self.p_value * self.candidate_count
+
+    @property
+    def is_significant_alone(self) -> bool:
+        return self.p_value <= SIGNIFICANCE_LEVEL and min(self.failed, self.controls) >= MIN_RUNS
+
+    @property
     def is_significant(self) -> bool:
-        return self.chance <= SIGNIFICANCE_LEVEL and min(self.failed, self.controls) >= MIN_RUNS
+        return self.is_significant_alone and self.chance <= SIGNIFICANCE_LEVEL
+
+    @property
+    def counts(self) -> str:
+        return f"{self.failed} of {format_count(self.runs, 'run')} with, 0 of {self.controls} without"
 
     def describe(self) -> str:
         if self.names_anomaly:
             return f"needs {self.condition.describe()}, in which it occurs"
-        counts = f"{self.failed} of {format_count(self.runs, 'run')} with, 0 of {self.controls} without"
-        return f"needs {self.condition.describe()}: {counts}"
+        return f"needs {self.condition.describe()}: {self.counts}"
 
 
 class Evidence(msgspec.Struct, frozen=True):
@@ -65,6 +76,10 @@ class Evidence(msgspec.Struct, frozen=True):
     @property
     def conditions(self) -> ConditionSet:
         return ConditionSet.of(support.condition for support in self.needed)
+
+    @property
+    def leads(self) -> list[Support]:
+        return [support for support in self.undecided if support.is_significant_alone]
 
 
 class LearnedFailure(msgspec.Struct, frozen=True):
@@ -185,15 +200,15 @@ def _weigh(condition: Condition, runs: Sequence[_Run], candidate_count: int) -> 
     total = Counter(run.experiment for run in runs)
     exposed = Counter(run.experiment for run in runs if condition in run.present)
     failed = Counter(run.experiment for run in runs if run.has_failed)
-    chance = math.prod(
+    p_value = math.prod(
         math.comb(exposed[name], count) / math.comb(total[name], count) for name, count in failed.items()
     )
     suspected = sum(condition in run.suspects for run in runs)
-    if 2 * suspected <= failed.total():
-        chance *= candidate_count
     names_anomaly = condition.kind == ConditionKind.REQUEST and any(run.details == {condition.name} for run in runs)
     controls = len(runs) - exposed.total()
-    return Support(condition, failed.total(), exposed.total(), controls, suspected, chance, names_anomaly)
+    return Support(
+        condition, failed.total(), exposed.total(), controls, suspected, p_value, candidate_count, names_anomaly
+    )
 
 
 def _has_rival(best: Support, ranked: Sequence[Support], runs: Sequence[_Run]) -> bool:

@@ -98,11 +98,17 @@ class Experiment(msgspec.Struct, frozen=True):
     @property
     def lines(self) -> list[str]:
         """Returns all that a page or the terminal should say."""
+        return self.list_lines_without(ConditionSet())
+
+    def list_lines_without(self, stated: ConditionSet) -> list[str]:
+        """Leaves out the needs that the caller has stated already. Only the whole sentence is stored."""
+        starts = tuple(f"needs {condition.describe()}{mark} " for condition in stated for mark in ":,")
+        sentence = "; ".join(clause for clause in self.sentence.split("; ") if not clause.startswith(starts))
         signatures_by_run: dict[str, list[str]] = {}
         for other in self.other_violations:
             signatures_by_run.setdefault(other.run, []).append(other.signature)
         others = [f"the experiment also found: {', '.join(names)} ({run})" for run, names in signatures_by_run.items()]
-        return [self.sentence, *others]
+        return [sentence, *others] if sentence else others
 
 
 def conclude_experiment(
@@ -123,7 +129,7 @@ def conclude_experiment(
         (trial for trial in trials if trial.runs), key=lambda trial: (_compute_p_value(control, trial), -trial.failed)
     )
     best = ranked[0] if ranked else Trial()
-    clauses = [_describe_need(support) for support in evidence.needed]
+    clauses = [describe_need(support) for support in evidence.needed]
     if control.failed or has_failed_before_any_fault:
         conclusion = Conclusion.NEEDS_NO_FAULT
         proof = f"{control.counts} without faults" if control.failed else "it came before the run's first fault"
@@ -138,7 +144,7 @@ def conclude_experiment(
     return Experiment(conclusion, sentence, control, tuple(ranked), tuple(other_violations), needs=evidence.conditions)
 
 
-def _describe_need(support: Support) -> str:
+def describe_need(support: Support) -> str:
     kind, name = support.condition
     if kind == ConditionKind.FAULT and name in MILDER_FAULTS:
         return f"{support.describe()} ({MILDER_FAULTS[name]} is not enough)"

@@ -13,9 +13,11 @@ from typer.testing import CliRunner
 from splitbrain.checker import rules
 from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import seed_series
+from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.evidence import learn_conditions
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
@@ -218,6 +220,39 @@ def test_the_same_anomaly_without_its_needed_condition_is_news(monkeypatch):
     printed = invoke_run("--seeds", "1..9", "--keep-going", "--skip-experiments").stdout
     assert re.search(r"^new +an update was lost, this time without a power cut", printed, re.MULTILINE)
     assert "3 and 4: an update was lost\n        needs a power cut: 4 of 4 runs with, 0 of 4 without" in printed
+
+
+def make_runs_that_fail_with_scans(folder, count):
+    """Returns `count` failures and as many passes. The passes differ in many other kinds of request too."""
+    results = []
+    for has_failed in (True, False):
+        present = ConditionSet(requests=("scan",) if has_failed else tuple("abcdefghi"))
+        result = make_run_result(Plan(), Outcome.VIOLATION if has_failed else Outcome.PASS, [])
+        result.run = str(folder)
+        result.findings = [Finding(result.outcome, "history", rules.LOST)] * has_failed
+        result.observation = Observation("", present, (Sighting(Failure(rules.LOST, present)),) * has_failed)
+        results += [result] * count
+    return results
+
+
+@pytest.mark.parametrize(
+    "count, count_in_experiment, claims",
+    [
+        (3, 1, []),
+        (4, 1, ["may need scan requests: 4 of 4 runs with, 0 of 4 without (not yet confirmed)"]),
+        (4, 6, ["needs scan requests: 6 of 6 runs with, 0 of 6 without"]),
+        (7, 6, ["needs scan requests: 7 of 7 runs with, 0 of 7 without"]),
+    ],
+)
+def test_summary_states_a_condition_once_and_as_surely_as_it_is_known(
+    tmp_path, capsys, count, count_in_experiment, claims
+):
+    earlier = make_runs_that_fail_with_scans(tmp_path, count_in_experiment)
+    evidence = learn_conditions([rules.LOST], [result.observation for result in earlier])
+    write_experiment(tmp_path, conclude_experiment(Trial(failed=1, runs=1), [], evidence=evidence))
+    print_results_of_runs(make_runs_that_fail_with_scans(tmp_path, count))
+    printed = capsys.readouterr().out
+    assert re.findall(r"(?:may need|needs) [^;\n]*", printed) == [*claims, "needs no fault: 1 of 1 run without faults"]
 
 
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):
