@@ -410,10 +410,12 @@ class TestSelftest:
         subprocess.run([ready_clone / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
 
 
-@pytest.mark.parametrize("names", bootstrap.PRECOMPILED_IMPORTS)
-def test_precompiled_modules_exist(names: str) -> None:
-    """The setup ignores import errors, so only this test notices a module that was renamed."""
-    assert all(importlib.import_module(name) for name in names.split(", "))
+@pytest.mark.parametrize("arguments", bootstrap.PRECOMPILING_ARGUMENTS)
+def test_precompiling_commands_work_and_start_no_run(arguments: tuple[str, ...], tmp_path: Path) -> None:
+    """The setup ignores their errors, so only this test notices a command that has become outdated."""
+    result = subprocess.run([sys.executable, *arguments], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 0 or "--budget must be" in result.stderr, result.stderr
+    assert not list(tmp_path.iterdir())
 
 
 class TestInstallers:

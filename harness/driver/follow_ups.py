@@ -35,7 +35,7 @@ class FollowUps:
     ) -> None:
         self._log, self._take_effects, self._count_syncs = log, take_effects, count_syncs
         roles = list_restartable_roles(log.plan, "one", log.unsupported_fault_types)
-        self._nodes = {node for role in roles for node in role.nodes}
+        self._restartable = {node for role in roles for node in role.nodes}
         self._allowed_from_ns = dict.fromkeys(RareEffect, 0)
         self._last_fault_id: str | None = None
         self._pending: _Pending | None = None
@@ -48,7 +48,7 @@ class FollowUps:
         """Call this between episodes. While `is_waiting`, the next episode has to wait too."""
         steps = reversed(self._log.fault_steps)
         fault_id = next((step.fault for step in steps if step.phase == FaultPhase.HEAL_CONFIRMED), "")
-        if self._nodes and fault_id != self._last_fault_id:
+        if self._restartable and fault_id != self._last_fault_id:
             self._last_fault_id, effects = fault_id, self._take_effects()
             if fault_id and not is_follow_up(self._log.fault_by_id(fault_id)):
                 self._pending = self._pending or self._choose(effects, now_ns)
@@ -63,7 +63,7 @@ class FollowUps:
         deadline_ns = now_ns + round(MAX_WORK_NS * log.time_scale)
         if deadline_ns >= log.faults_end_ns or log.abandoned_nodes or find_nodes_with_unhealed_faults(log, ()):
             return None
-        nodes = self._nodes - find_corrupted_nodes(log)
+        nodes = self._restartable - find_corrupted_nodes(log)
         allowed = [
             (node, effect) for node, effect in effects if node in nodes and now_ns >= self._allowed_from_ns[effect]
         ]

@@ -105,7 +105,7 @@ class Inspector:
         fault_type = FAULT_TYPES[self._log.fault_by_id(fault_id).family]
         if progress.phase == FaultPhase.STEP and "step" in evidence and evidence["effect"] not in MILD_EFFECTS:
             self._absent_since[fault_id, evidence["step"]] = self._keys.update_count
-            for name in self.nodes.keys() & evidence["nodes"]:
+            for name in sorted(self.nodes.keys() & evidence["nodes"]):
                 self.nodes[name].has_crashed_at_point |= "crash_point" in evidence
             if fault_type.kills_nodes:  # Its steps say more precisely who was absent, and when.
                 self._absent_since.pop((fault_id, None), None)
