@@ -39,6 +39,7 @@ TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEAL
 # A kill with this trigger comes after the time for faults, so the scheduler leaves it to the run loop.
 FINAL_READS_EVENT = "final-reads"
 NO_TIME_LEFT = "earlier faults and the recovery from them took longer than planned, and no time was left"
+RUN_STOPPED_EARLY = "the run was stopped early"
 
 
 def is_final_restart(fault: Fault) -> bool:
@@ -225,7 +226,7 @@ class FaultScheduler:
             if trigger_event is None and fault.at != start_ns
         ]
         for fault in (*self._sequencer.pop_waiting_faults(), *postponed):
-            yield MissedFault(fault.id, NO_TIME_LEFT)
+            yield MissedFault(fault.id, RUN_STOPPED_EARLY if now_ns < self._faults_end_ns else NO_TIME_LEFT)
         self._start_heap.clear()
         while self._deadline_heap:
             deadline_ns, _, pending = heapq.heappop(self._deadline_heap)

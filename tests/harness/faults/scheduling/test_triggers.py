@@ -9,6 +9,8 @@ from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import describe_fault, list_links_affected_by_fault
 from splitbrain.harness.faults.scheduling.triggers import (
+    NO_TIME_LEFT,
+    RUN_STOPPED_EARLY,
     EndFault,
     FaultScheduler,
     MissedFault,
@@ -269,7 +271,7 @@ def test_trigger_delay_below_event_latency_causes_a_warning() -> None:
 
 
 def test_kills_wait_for_slow_recovery_and_keep_their_spacing() -> None:
-    """Covers a regression in which timed kills decoded a cluster of containers on a busy machine down for minutes."""
+    """Covers a regression in which timed kills kept a cluster of containers on a busy machine down for minutes."""
     second, tenth = SECOND, SECOND // 10
     faults = [make_kill(f"f{number}", number * second, number * second + tenth, "n1") for number in (1, 2, 3, 4)]
     faults.append(Fault("cut", "partition", "isolate", ("n1",), {"order": NODES}, 2 * second, 5 * second))
@@ -296,3 +298,11 @@ def test_kills_start_on_time_if_recovery_is_fast() -> None:
         assert pop_due_descriptions(scheduler, number * 100 + 10) == [f"end f{number}"]
         scheduler.record_fault_progress(FaultProgress(f"f{number}", FaultPhase.HEAL_CONFIRMED, number * 100 + 50))
     assert list(scheduler.end_all_faults(1_000)) == []
+
+
+@pytest.mark.parametrize("end_ns, reason", [(3 * SECOND, RUN_STOPPED_EARLY), (FAULTS_END_NS, NO_TIME_LEFT)])
+def test_postponed_fault_is_missed_for_lack_of_time_only_if_the_time_is_over(end_ns: int, reason: str) -> None:
+    scheduler = FaultScheduler([make_kill("f1", SECOND, 2 * SECOND, "n1")], FAULTS_END_NS)
+    scheduler.suspend_schedule(0, end_ns)
+    assert scheduler.pop_due_actions(end_ns) == []
+    assert list(scheduler.end_all_faults(end_ns)) == [MissedFault("f1", reason)]
