@@ -7,7 +7,6 @@ Tests that create an environment are thorough tests. The gate covers the normal 
 from __future__ import annotations
 
 import ast
-import importlib
 import os
 import re
 import runpy
