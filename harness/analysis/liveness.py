@@ -12,7 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from msgspec.structs import replace
+
 from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE
+from splitbrain.harness.analysis.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
@@ -199,4 +202,15 @@ def _describe_missing_reads(log: RunLog) -> str:
     else:
         detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.unresponsive_nodes)
     headline = f"{_describe_end(log)}, {detail}, though this machine itself did not stall"
-    return f"{headline}\n{_describe_wait(log, 'reads')}"
+    errors = list_most_frequent_errors(_iter_failed_final_reads(log))
+    quotes = [f"the most frequent error: {error.message}" for error in errors[:1]]
+    return "\n".join([headline, *quotes, _describe_wait(log, "reads")])
+
+
+def _iter_failed_final_reads(log: RunLog) -> Iterator[FailedOperation]:
+    """Keeps only the attempts at unresponsive nodes, unless some key could not be read from any node."""
+    for op in log.failed:
+        if op.at_ns > log.recovery.start_ns and op.f == WORKLOADS[op.workload].final:
+            nodes = {node for workload, node in log.unresponsive_nodes if workload == op.workload}
+            attempts = tuple(attempt for attempt in op.attempts if log.unread_keys or attempt.node in nodes)
+            yield replace(op, attempts=attempts)

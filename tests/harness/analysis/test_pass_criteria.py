@@ -470,6 +470,22 @@ def test_other_failure_prevents_a_liveness_violation(check: str, expected_outcom
     assert "final reads after healing" in reasons
 
 
+@pytest.mark.parametrize("unread_keys, error", [(["r4"], "no leader"), ([], "still loading")])
+def test_liveness_violation_quotes_the_error_of_the_missing_reads(unread_keys: list[str], error: str) -> None:
+    log = make_passing_log()
+    log.unread_keys, log.unresponsive_nodes = unread_keys, [("register", "n4")]
+    log.recovery.start_ns = 28 * SECOND
+    for count, seconds, f, node, message in [
+        (3, 10, "read", "n4", "during a fault"),
+        (3, 29, "write", "n4", "read-only"),
+        (2, 29, "read", "n1", "no leader"),
+        (1, 29, "read", "n4", "still loading"),
+    ]:
+        attempt = OperationAttempt(node, error=message)
+        log.failed += count * [FailedOperation(seconds * SECOND, "register", f, (attempt,))]
+    assert f"the most frequent error: {error};" in decide_outcome(log)[1]
+
+
 def test_unresponsive_node_is_a_liveness_violation_unless_the_harness_stalled() -> None:
     log = make_passing_log()
     log.unresponsive_nodes = [("register", "n4")]
