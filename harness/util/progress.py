@@ -86,7 +86,8 @@ class LineProgress(ProgressReporter):
         if elapsed_seconds >= self._next_line_seconds or silent_seconds >= MAX_SILENCE_SECONDS:
             self._last_status = status
             self._next_line_seconds = (elapsed_seconds // LINE_INTERVAL_SECONDS + 1) * LINE_INTERVAL_SECONDS
-            self._print_line(f"{elapsed_seconds:5.1f} of {round(total_seconds, 1):g} s: {status}")
+            total = "" if total_seconds == elapsed_seconds else f" of {round(total_seconds, 1):g}"
+            self._print_line(f"{elapsed_seconds:5.1f}{total} s: {status}")
 
     def _print_line(self, line: str) -> None:
         self._last_printed_at = time.monotonic()

@@ -50,6 +50,13 @@ def test_log_of_a_night_repeats_an_unchanged_status_once_a_minute(clock: list[fl
     assert [line.split()[0] for line in file.getvalue().splitlines()] == ["5.0", "65.0", "80.0"]
 
 
+def test_status_line_has_no_total_if_the_end_is_unknown() -> None:
+    """A campaign without a budget has no estimate until its first run is over."""
+    file = io.StringIO()
+    LineProgress(EscapingConsole(file=file)).update_progress(5.1, 5.1, "0 of 1 run")
+    assert file.getvalue() == "  5.1 s: 0 of 1 run\n"
+
+
 def test_console_escapes_github_actions_commands() -> None:
     file = io.StringIO()
     text = "fatal\n::error::one\n  ::stop-commands::two ##[error]three\n::1 and std::vector stay"
