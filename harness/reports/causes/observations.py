@@ -128,7 +128,7 @@ def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
 def _describe_final_state(response: LastResponse, fate: Fate) -> str:
     if not response.is_final:
         state = {True: "had it", False: "lacked it", None: f"showed {response.value}"}[response.has_update]
-        return f"served no final read, and {state} at {format_time(response.event.return_time or 0)}"
+        return f"{state} when last read, at {format_time(response.event.return_time or 0)}"
     if response.has_update is None:
         return f"returned {response.value}"
     if response.has_update:

@@ -164,7 +164,7 @@ def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response["is_final"] = response["event"]["node"] == "n2"
     assert tell_story(run).lines[-1] == (
-        "At the end: n2 lacked the update; n1 served no final read, and lacked it at 9.110 s; n3 served no final read."
+        "At the end: n2 lacked the update; n1 lacked it when last read, at 9.110 s; n3 served no final read."
     )
 
 
@@ -172,14 +172,14 @@ def test_last_response_is_told_even_if_it_cannot_show_the_update(load):
     run = load(LOST_WRITE)
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response.update(is_final=False, has_update=None, value="7")
-    assert "n1 served no final read, and showed 7 at 9.110 s" in tell_story(run).lines[-1]
+    assert "n1 showed 7 when last read, at 9.110 s" in tell_story(run).lines[-1]
 
 
 def test_wrong_response_can_be_the_last_one_of_its_node(load):
     run = load(LOST_WRITE)
     fate = run.invalid_verdict["fate"]
     fate["last_responses"] = [{"event": fate["first_wrong"], "value": "1", "has_update": False, "is_final": False}]
-    assert "served no final read, and lacked it at" in tell_story(run).lines[-1]
+    assert "lacked it when last read, at" in tell_story(run).lines[-1]
 
 
 def test_nodes_are_not_called_unobserved_if_the_key_was_not_traced(load):
