@@ -138,6 +138,7 @@ class RunLog(msgspec.Struct):
     exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
     abandoned_nodes: dict[str, int] = {}  # when each was abandoned; see `failed_starts.py`
     expected_signatures: set[str] = set()  # of the store's earlier violations
+    is_hurried: bool = False  # see `harness/driver/examination.py`
     excused_crashes: list[ExcusedCrash] = []
     failed_starts: dict[str, NodeExit] = {}  # each member's last excused exit, which counts if the node stays down
     down_nodes: list[str] = []  # at the end of the run

@@ -3,13 +3,12 @@
 The examination consists of final reads, repeated while a node may still be catching up. It only adds to the history:
 a node that does not respond has not been observed, and is not accused of anything.
 
-Nodes that disagree get the whole recovery timeout. Once earlier runs have shown that the store diverges, they get only
-a share of it without any change.
+Nodes that disagree get the whole recovery timeout. A *hurried* run gives them only a share of it without any change,
+and so may take a long lag for a divergence. Only a series that has already failed with a divergence can afford that.
 """
 
 from __future__ import annotations
 
-from splitbrain.checker import rules
 from splitbrain.harness.driver.final_reads import (
     CONVERGED_AFTER_NS,
     list_missing_reads,
@@ -27,8 +26,12 @@ from splitbrain.workloads.workload import FinalPhase
 RECENT_READS = 6  # for each workload
 SILENT_NODE_TIMEOUT_NS = 3 * SECOND
 MAX_PAUSE_NS = SECOND
-KNOWN_DIVERGENCE_SHARE = 0.1
+HURRIED_SHARE = 0.1
 MIN_OLDER_READS_NS = SECOND  # The older keys get this time even if the recent ones never settle.
+SHORT_WAIT_CAVEAT = (
+    "an earlier run diverged, so this one waited only briefly, and may take a long lag for a divergence;"
+    " `replay` waits in full"
+)
 
 
 def examine_stopped_run(loop: LoopState) -> None:
@@ -110,9 +113,8 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
     stable_since_ns = loop.cluster.now()
     silence_deadline_ns = stable_since_ns + round(SILENT_NODE_TIMEOUT_NS * loop.log.time_scale)
     pause_ns = RETRY_INTERVAL_NS
-    is_known = rules.DIVERGED in loop.log.expected_signatures
     # Results that include the store's revision go on changing while the last leases expire.
-    lasting_ns = loop.log.recovery_timeout_ns * (KNOWN_DIVERGENCE_SHARE if is_known else 1 / 2)
+    lasting_ns = loop.log.recovery_timeout_ns * (HURRIED_SHARE if loop.log.is_hurried else 1 / 2)
     while reads and loop.can_wait_until(deadline_ns):
         previous_results, loop.convergence_results = loop.convergence_results, {}
         frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
@@ -128,7 +130,8 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
             stable_since_ns = now_ns
         has_disagreement = any(len(values) > 1 for values in results.values())
         loop.has_lasting_disagreement = has_disagreement and now_ns - stable_since_ns >= lasting_ns
-        if loop.has_lasting_disagreement and is_known and all(_count_results(loop, op) > 1 for op in frozen):
+        if loop.has_lasting_disagreement and loop.log.is_hurried and all(_count_results(loop, op) > 1 for op in frozen):
+            _report_short_wait(loop)
             break
         awaits_silent_nodes = now_ns < silence_deadline_ns
         # A cluster whose nodes have all come back may need the whole recovery timeout to serve again.
@@ -141,6 +144,12 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
             break
         wait_before_retry(loop, deadline_ns, pause_ns)
         pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
+
+
+def _report_short_wait(loop: LoopState) -> None:
+    if SHORT_WAIT_CAVEAT not in loop.log.caveats:
+        loop.log.caveats.append(SHORT_WAIT_CAVEAT)
+        loop.progress.print_message(SHORT_WAIT_CAVEAT)
 
 
 def _may_lag(loop: LoopState, op: Op) -> bool:

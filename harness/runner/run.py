@@ -15,6 +15,7 @@ from typing import Literal
 
 import msgspec
 
+from splitbrain.checker import rules
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
@@ -127,9 +128,18 @@ def run_plan(
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
     signatures = collect_signatures(result.observation for result in earlier_results)
+    is_hurried = rules.DIVERGED in signatures  # The series fails, whatever this run's violation is called.
     signatures.update(expected, (failure.signature for failure in known))
     return run_scenario(
-        scenario, progress, argv, command, adapter, report=report, search_history=search_history, expected=signatures
+        scenario,
+        progress,
+        argv,
+        command,
+        adapter,
+        report=report,
+        search_history=search_history,
+        expected=signatures,
+        is_hurried=is_hurried,
     )
 
 
@@ -155,6 +165,7 @@ def run_scenario(
     report: ReportPolicy = True,
     search_history: SearchHistory | None = None,
     expected: Collection[str] = (),
+    is_hurried: bool = False,
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
@@ -171,6 +182,7 @@ def run_scenario(
     disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = _create_run_log(scenario, adapter, search_history, expected)
+    log.is_hurried = is_hurried
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)

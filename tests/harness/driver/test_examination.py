@@ -35,13 +35,13 @@ def run_store(
     stops: bool = True,
     plan: Plan = PLAN,
     read_replica: ReadReplica | None = None,
-    expected: tuple[str, ...] = (),
+    is_hurried: bool = False,
 ) -> RunLog:
     cluster, recording, log = FakeCluster(plan.node_ids), MemoryRecording(), create_empty_run_log(plan, ())
     cluster.respond = lambda request, state: respond(request, state, cluster.now() / SECOND)
     loop = create_run_loop_state(plan, cluster, recording, log, SilentProgress())
     loop.read_replica = read_replica
-    log.expected_signatures = set(expected)
+    log.expected_signatures, log.is_hurried = {"updates-diverged"}, is_hurried
     loop.latest_end_ns = loop.end_ns
     loop.has_found_violation = lambda: stops and cluster.now() >= STOP_SECONDS * SECOND
     run_all_test_phases(loop)
@@ -222,15 +222,16 @@ def test_replicas_get_their_time_to_catch_up_only_once(until_seconds: float, wai
     assert log.findings[-1].evidence.endswith(f"did not change for {waited_seconds:.0f} s")
 
 
-@pytest.mark.parametrize("expected, max_seconds", [("stale-read", 27), ("updates-diverged", 13)])
-def test_diverged_store_is_awaited_once_and_only_briefly_if_that_is_known(expected: str, max_seconds: int) -> None:
+@pytest.mark.parametrize("is_hurried, max_seconds", [(False, 27), (True, 13)])
+def test_diverged_store_is_awaited_once_and_only_briefly_in_a_hurry(max_seconds: int, *, is_hurried: bool) -> None:
     def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
         if request.f == "read" and request.preferred_node == "n1":
             state = {request.key: -min(int(seconds), 6)}  # changes for a while after the load
         return correct_response(request, state)
 
     plan = replace(PLAN, workloads=("register",))
-    log = run_store(respond, stops=False, plan=plan, read_replica=lambda node: {"r0": node}, expected=(expected,))
+    log = run_store(respond, stops=False, plan=plan, read_replica=lambda node: {"r0": node}, is_hurried=is_hurried)
+    assert any("waited only briefly" in caveat for caveat in log.caveats) == is_hurried
     assert log.findings[-1].evidence.endswith("did not change for 2 s")
     assert max_seconds - 8 < measure_seconds(log) < max_seconds
 
