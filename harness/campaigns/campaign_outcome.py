@@ -113,7 +113,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         row = summarize_run_for_campaign(record)
         failing = {}
         for signature, reason in (row.reasons_by_signature | row.symptoms).items():
-            sighting = target.find_sighting(signature, record.observation)
+            sighting = target.find_sighting(signature, record.observation, (*record.findings, *record.symptoms))
             status = sighting.judge(self.known)
             if status == GroupStatus.BACK or (status == GroupStatus.NEW and signature in row.signatures):
                 failing[sighting] = reason

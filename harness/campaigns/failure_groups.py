@@ -27,7 +27,7 @@ from splitbrain.harness.campaigns.sightings import (
     judge_sightings,
     omit_secret_settings,
 )
-from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
@@ -194,7 +194,9 @@ def _list_unnamed_settings(sighting: TargetSighting, known: Sequence[KnownFailur
     is_deliberate = not all(entry.is_unconditional or entry.is_provisional for entry in entries)
     if is_deliberate or sighting.judge(known) != GroupStatus.KNOWN:
         return set()
-    return set(sighting.target.settings).difference(*(entry.seen_with.settings for entry in entries))
+    settings = sighting.target.settings
+    left_out = select_settings(settings, {name for entry in entries for name in entry.any_value})
+    return set(settings).difference(left_out, *(entry.seen_with.settings for entry in entries))
 
 
 def format_date_and_revision(began: str, revision: str) -> str:

@@ -80,6 +80,7 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     settings: tuple[str, ...] = ()
+    any_value: tuple[str, ...] = ()  # the names of settings that were left out on purpose
     requests: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
     evidence: tuple[str, ...] = ()
@@ -207,8 +208,9 @@ def add_current_signatures(
     """Extends the entries of earlier releases, unless the user has marked the failure again.
 
     `renamed` has pairs of an earlier and a current signature. The file alone cannot be converted: an error that was cut
-    short does not say how it went on.
+    short does not say how it went on. A signature that has lost its error is not added: it would cover all others.
     """
+    renamed = [(earlier, current) for earlier, current in renamed if not earlier.startswith(f"{current}/")]
     if not renamed:
         return tuple(known)
     listed = {name for entry in known if not entry.planted for name in entry.signatures}

@@ -3,6 +3,8 @@
 A new mark has only the settings that the user fixed. It is *widened* by each marked sighting that it does not cover,
 and *narrowed* by each condition that the evidence supports. A provisional entry remembers in `seen_with` what all its
 marked sightings had in common, and is never narrowed beyond that, even when their runs are long forgotten.
+
+A setting is *transient* if each night has another value, as with the path to a nightly build. Widening drops it.
 """
 
 from __future__ import annotations
@@ -13,22 +15,31 @@ from functools import reduce
 
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
-from splitbrain.harness.campaigns.sightings import TargetSighting
-from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.campaigns.sightings import Target, TargetSighting
+from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
 
 
 class Marker:
-    def __init__(self, known: Sequence[KnownFailure], nights: Sequence[TargetObservations], note: str = "") -> None:
+    def __init__(
+        self,
+        known: Sequence[KnownFailure],
+        nights: Sequence[TargetObservations],
+        note: str = "",
+        targets: Sequence[Target] = (),
+    ) -> None:
+        """`targets` are those of the campaign that is being marked."""
         self.entries = dict(enumerate(known))  # by their position in the file
         self.marked: set[int] = set()
         self._original_entries = dict(self.entries)
         self._next_position = len(known)
         self._nights = nights
         self._note = note
+        self._targets = targets
 
     @property
     def has_changes(self) -> bool:
@@ -36,6 +47,9 @@ class Marker:
 
     def mark_group(self, group: GroupSummary, status: TriageStatus, *, is_named: bool) -> None:
         """`is_named` says that the user gave the group's id, which alone may limit an unconditional entry."""
+        known = list(self.entries.values())
+        sightings = [replace(each, failure=each.find_marked_failure(known)) for each in group.sightings]
+        group = replace(group, sightings=sightings)
         withdrawn = self._withdraw_opposite_marks(group, status)
         sightings_by_position: dict[int | None, list[TargetSighting]] = {}
         for sighting in group.sightings:
@@ -48,6 +62,9 @@ class Marker:
             entry = self.entries[position]
             if is_named and entry.is_unconditional:
                 entry = _limit_to_fixed_settings(entry, sightings)
+            for name in sorted(extract_option_names(entry.settings)):
+                if self._is_transient(name, entry, sightings):
+                    entry = _drop_setting(entry, name)
             self._store(position, reduce(_widen_entry, sightings, entry))
 
     def narrow_marks(self, *, include_unmarked: bool) -> None:
@@ -56,6 +73,14 @@ class Marker:
                 self.entries[position] = narrow_entry(entry, self._nights)
                 if self.entries[position] != entry:
                     self.marked.add(position)
+
+    def _is_transient(self, name: str, entry: KnownFailure, sightings: Sequence[TargetSighting]) -> bool:
+        marked = set(select_settings(entry.settings, {name}))
+        failing = _collect_values(name, (sighting.target for sighting in sightings))
+        if not failing or failing & marked or _collect_values(name, self._targets) - failing:
+            return False
+        # A single value that this campaign never had may belong to another campaign with the same file of marks.
+        return len(marked) > 1 or marked <= _collect_values(name, (night.target for night in self._nights))
 
     def _store(self, position: int, entry: KnownFailure) -> None:
         self.entries[position] = replace(entry, note=self._note or entry.note)
@@ -121,8 +146,8 @@ def narrow_entry(entry: KnownFailure, nights: Iterable[TargetObservations]) -> K
 def _make_entry(
     group: GroupSummary, sightings: Sequence[TargetSighting], status: TriageStatus, withdrawn: Sequence[KnownFailure]
 ) -> KnownFailure:
-    seen = {sighting.failure.signature for sighting in sightings}
-    signature, *others = [name for name in group.all_signatures if name in seen]
+    seen = [sighting.failure.signature for sighting in sightings]
+    signature, *others = dict.fromkeys(name for name in (*group.all_signatures, *seen) if name in seen)
     planted = _list_planted_builds(group)
     # Another bug can give the other forms too, so they do not show that a fixed failure is back.
     forms = list_other_forms(signature) if status == TriageStatus.KNOWN and not planted else []
@@ -161,6 +186,21 @@ def _widen_entry(entry: KnownFailure, sighting: TargetSighting) -> KnownFailure:
         conditions = conditions.widen(failure.conditions)
     seen_with = entry.seen_with.widen(failure.conditions) if entry.is_provisional else None
     return entry.with_conditions(conditions, seen_with)
+
+
+def _collect_values(name: str, targets: Iterable[Target]) -> set[str]:
+    return {setting for target in targets for setting in select_settings(target.settings, {name})}
+
+
+def _drop_setting(entry: KnownFailure, name: str) -> KnownFailure:
+    conditions, seen_with = (
+        replace(each, settings=select_settings(each.settings, extract_option_names(each.settings) - {name}))
+        for each in (entry.conditions, entry.seen_with)
+    )
+    entry = replace(
+        entry, any_value=(*entry.any_value, name), evidence=(*entry.evidence, f"widened: {name} has changed")
+    )
+    return entry.with_conditions(conditions, seen_with if entry.is_provisional else None)
 
 
 def _list_planted_builds(group: GroupSummary) -> tuple[str, ...]:

@@ -119,7 +119,7 @@ def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure]) -> _Deletab
     signature = None
     if stored.outcome == Outcome.VIOLATION:
         names = compute_violation_signatures(stored.findings)
-        sightings = [Target.of(stored.plan).find_sighting(name, stored.observation) for name in names]
+        sightings = [Target.of(stored.plan).find_sighting(name, stored.observation, stored.findings) for name in names]
         differences = filter(None, (sighting.describe_difference(known) for sighting in sightings))
         signature = "; ".join([stored.plan.system, *names, *differences])
     return _DeletableRun(folder, started, size_bytes, signature)

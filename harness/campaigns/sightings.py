@@ -7,6 +7,7 @@ from enum import StrEnum
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signature
@@ -19,8 +20,13 @@ from splitbrain.harness.campaigns.known_failures import (
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
-from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.diagnosis.signatures import (
+    compute_earlier_finding_signature,
+    compute_finding_signature,
+    parse_signature,
+)
 from splitbrain.harness.util.secrets.references import REFERENCE
 from splitbrain.harness.util.text import join_with_and
 
@@ -31,6 +37,7 @@ class GroupStatus(StrEnum):
     BACK = "back"  # The failure was marked as fixed, but has occurred again.
     NEW = "new"
     KNOWN = "known"
+    FIXED = "fixed"  # in `triage` only: marked as fixed after the campaign
 
 
 class Target(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -57,27 +64,42 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def make_sighting(self, signature: str, conditions: ConditionSet | None) -> TargetSighting:
         seen = conditions or ConditionSet()
-        seen = msgspec.structs.replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
+        seen = replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
         return TargetSighting(self, Failure(self.prefix + signature, seen), is_observed=conditions is not None)
 
-    def find_sighting(self, signature: str, observation: Observation | None) -> TargetSighting:
+    def find_sighting(
+        self, signature: str, observation: Observation | None, findings: Iterable[Finding]
+    ) -> TargetSighting:
         """Returns the sighting of a violation that the observed run had."""
-        if observation is None:
-            return self.make_sighting(signature, None)
-        own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
-        return self.make_sighting(signature, next(own, observation.conditions))
+        conditions = None
+        if observation:
+            own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
+            conditions = next(own, observation.conditions)
+        finding = next((each for each in findings if compute_finding_signature(each) == signature), None)
+        earlier = compute_earlier_finding_signature(finding) if finding else None
+        return replace(self.make_sighting(signature, conditions), earlier_name=earlier or "")
 
 
 class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
     target: Target
     failure: Failure  # with the target's prefix
     is_observed: bool = True  # If not, as in the simulator, its only conditions are the fixed settings.
+    earlier_name: str = ""  # its signature in earlier releases, without the prefix
+
+    def find_marked_failure(self, known: Sequence[KnownFailure]) -> Failure:
+        """Returns the failure, under its earlier name if only that is marked."""
+        if self.earlier_name and not find_deciding_entries(known, self.failure, self.target.name):
+            earlier = replace(self.failure, signature=self.target.prefix + self.earlier_name)
+            if any(earlier.signature in entry.signatures for entry in known):
+                return earlier
+        return self.failure
 
     def find_entries(self, known: Sequence[KnownFailure]) -> list[KnownFailure]:
-        return find_deciding_entries(known, self.failure, self.target.name)
+        return find_deciding_entries(known, self.find_marked_failure(known), self.target.name)
 
     def judge(self, known: Sequence[KnownFailure]) -> GroupStatus:
-        status = lookup_failure_triage_status(known, self.failure.signature, self.target.name, self.failure.conditions)
+        failure = self.find_marked_failure(known)
+        status = lookup_failure_triage_status(known, failure.signature, self.target.name, failure.conditions)
         if status is None:
             return GroupStatus.NEW
         return GroupStatus.KNOWN if status == TriageStatus.KNOWN else GroupStatus.BACK

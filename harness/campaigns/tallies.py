@@ -270,14 +270,14 @@ class CampaignResults:
 
         A run with several different failures is counted once for each of them.
         """
-        sighting = self.targets[result.cell].find_sighting(plain_signature, result.record.observation)
+        sighting = self._find_sighting(result, plain_signature)
         bucket = self._count_sighting(sighting, self._make_example(result, row, plain_signature, reason), runs=1)
         # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
         # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {bucket.signature: 1}))
 
     def _add_symptom(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
-        sighting = self.targets[result.cell].find_sighting(plain_signature, result.record.observation)
+        sighting = self._find_sighting(result, plain_signature)
         key = result.cell, sighting
         if key not in self.symptoms:
             example = self._make_example(result, row, plain_signature, reason)
@@ -286,6 +286,10 @@ class CampaignResults:
                 example = replace(example, command=format_rerun_command_outside_campaign(plan))
             self.symptoms[key] = FailureBucket(sighting.failure.signature, result.cell, example)
         self.symptoms[key].runs += 1
+
+    def _find_sighting(self, result: JobResult, plain_signature: str) -> TargetSighting:
+        findings = (*result.record.findings, *result.record.symptoms)
+        return self.targets[result.cell].find_sighting(plain_signature, result.record.observation, findings)
 
     def _count_sighting(self, sighting: TargetSighting, example: FailureExample, runs: int) -> FailureBucket:
         signature = sighting.failure.signature

@@ -12,6 +12,7 @@ import typer
 from msgspec.structs import replace
 from rich.markup import escape
 
+from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.campaigns.failure_groups import (
     METADATA_FILE,
     SUMMARY_FILE,
@@ -92,8 +93,10 @@ def list_or_mark_campaign_failures(
         # moved. Use a file with the same name in the current directory.
         known_file = Path(known_file.name).absolute()
     renamed = [pair for group in summary.groups for pair in group.renamed_signatures]
-    nights = [*read_earlier_observations(folder, outline.campaign), *read_observations(folder)]
-    marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, note)
+    tonight = read_observations(folder)
+    nights = [*read_earlier_observations(folder, outline.campaign), *tonight]
+    targets = [each.target for each in tonight]
+    marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, note, targets)
     if note and known_ is None and fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
     _mark_groups(marker, summary.groups, known_, fixed)
@@ -204,6 +207,8 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
                 yield f"{subject} can now be narrowed to runs with {narrowed.conditions.describe()}: mark it again"
             continue
         yield f"{subject} covers {f'runs with {entry.conditions.describe()}' if entry.conditions else 'all runs'}"
+        for name in sorted(set(entry.any_value) - extract_option_names(entry.settings)):
+            yield f"  it covers any value of {name}, which has changed between nights: to limit it, edit `settings`"
         if entry.is_unconditional:
             yield "  it has no conditions, and `all` leaves it so: to limit it, give the group's id to --known"
         elif entry.awaits_evidence:
@@ -213,8 +218,10 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
             yield "  it stays broad: to limit it further, add conditions to its entry"
 
 
-def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
-    group = judge_group(group, known)
+def _update_group_status(stored: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
+    group = judge_group(stored, known)
+    if group.status == GroupStatus.BACK and stored.status != GroupStatus.BACK:  # These runs came before the mark.
+        return replace(group, status=GroupStatus.FIXED)
     if group.status == GroupStatus.NEW and not group.differences:
         return replace(group, earlier_entries=find_entries_with_earlier_class(known, group.signature))
     return group
@@ -225,7 +232,7 @@ def _print_new_symptoms(summary: CampaignSummary) -> None:
         print_plain("symptoms not seen before, which other failures of their runs seem to explain:")
     for symptom in summary.new_symptoms:
         print_plain(f"  {symptom.title}")
-        for line in (*symptom.reason.splitlines()[:1], symptom.command):
+        for line in (*symptom.reason.splitlines(), symptom.command):
             print_plain(f"       {line}")
 
 
@@ -248,11 +255,8 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
             runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
             message += f", but {runs} gave no result: {summary.first_no_result_reason}"
         print_plain(message)
-    for group, stored in zip(groups, summary.groups, strict=True):
-        # A failure is not back in runs from before its mark.
-        is_fixed_since = group.status == GroupStatus.BACK and stored.status != GroupStatus.BACK
-        status = TriageStatus.FIXED if is_fixed_since else group.status
-        console.print(f"{status:<6} [bold]{group.id}[/]  {escape(group.title)}")
+    for group in groups:
+        console.print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
         print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")

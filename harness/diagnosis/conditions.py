@@ -88,19 +88,19 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
     def find_unmet(self, present: ConditionSet) -> ConditionSet:
         met = present.expand()
         met_settings = extract_option_names(set(self.settings) & set(present.settings))
-        met |= ConditionSet(_select_settings(self.settings, met_settings)).expand()
+        met |= ConditionSet(select_settings(self.settings, met_settings)).expand()
         return ConditionSet.of(set(self) - met)
 
     def widen(self, other: ConditionSet) -> ConditionSet:
         """Returns the narrowest conditions that are met wherever these or the others are."""
         shared_settings = extract_option_names(self.settings) & extract_option_names(other.settings)
-        alternatives = ConditionSet(_select_settings((*self.settings, *other.settings), shared_settings))
+        alternatives = ConditionSet(select_settings((*self.settings, *other.settings), shared_settings))
         return ConditionSet.of((*alternatives, *sorted(self.expand() & other.expand())))
 
     def describe(self) -> str:
         """Returns a phrase such as "sync=no and a power cut"."""
         names = sorted(extract_option_names(self.settings))
-        settings = [" or ".join(_select_settings(self.settings, {name})) for name in names]
+        settings = [" or ".join(select_settings(self.settings, {name})) for name in names]
         others = [condition.describe() for condition in self if condition.kind != ConditionKind.SETTING]
         return join_with_and([*settings, *others]) if self else "no conditions"
 
@@ -115,5 +115,5 @@ def _expand(conditions: ConditionSet) -> frozenset[Condition]:
     return frozenset(implied for condition in conditions for implied in condition.list_implied())
 
 
-def _select_settings(settings: Iterable[str], names: set[str]) -> tuple[str, ...]:
+def select_settings(settings: Iterable[str], names: set[str]) -> tuple[str, ...]:
     return tuple(setting for setting in settings if setting.partition("=")[0] in names)

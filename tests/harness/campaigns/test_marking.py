@@ -22,6 +22,7 @@ from splitbrain.harness.campaigns.known_failures import (
     write_known_failures,
 )
 from splitbrain.harness.campaigns.marking import Marker
+from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
@@ -295,8 +296,52 @@ def test_failure_is_back_only_in_a_night_after_its_mark(tmp_path, capsys):
         run_night(tmp_path, POWER_LOSS)
         triage(tmp_path, fixed="all")
         assert capsys.readouterr().out.startswith(expected)
+        triage(tmp_path, json=True)
+        assert json.loads(capsys.readouterr().out)["groups"][0]["status"] == expected
 
 
 def test_kind_that_is_called_a_request_is_not_called_so_twice():
     known = [KnownFailure(LOST, requests=("progress-request",))]
     assert see().describe_difference(known).startswith("known only with progress-request;")
+
+
+def test_marking_again_drops_a_setting_that_changes_every_night(tmp_path, monkeypatch, capsys):
+    for night, outcome in enumerate(["violation", "violation", "pass"]):
+        target = Target("current", settings=(f"binary=/builds/{night}", "sync=no"))
+        monkeypatch.setattr(Target, "of", lambda _, target=target: target)
+        assert run_night(tmp_path, POWER_LOSS).outcome == outcome
+        (entry,) = triage(tmp_path, known_="all")
+    assert (entry.settings, entry.is_provisional) == (("sync=no",), True)
+    output = capsys.readouterr().out
+    assert "any value of binary" in output
+    assert "warning" not in output
+
+
+def test_third_value_drops_a_setting_without_the_earlier_nights():
+    assert not mark([KnownFailure(LOST, settings=("binary=1", "binary=2"))], see(LOST, "binary=3"))[0].settings
+
+
+@pytest.mark.parametrize("passing", ["sync=no", "sync=always"])
+def test_setting_stays_while_the_campaign_has_a_value_without_the_failure(passing):
+    first, second = see(LOST, "sync=no"), see(LOST, "sync=rarely")
+    marker = Marker(mark([], first), [TargetObservations(first.target, [])], targets=[see(LOST, passing).target])
+    marker.mark_group(make_group(second), KNOWN, is_named=False)
+    assert marker.entries[0].settings == ("sync=no", "sync=rarely")
+
+
+def test_old_entry_named_after_a_routine_warning_covers_only_runs_with_it(tmp_path):
+    old = KnownFailure("liveness/reads/WARN no entry")
+    write_known_failures(tmp_path / "known.toml", [old])
+    silent = Finding(LOSS.outcome, "liveness", "reads", evidence="n1 does not serve")
+    warned = Run("kill", replace(silent, earlier_error="WARN no entry"))
+    for other in (silent, replace(silent, part="ERROR the log has a gap")):
+        assert run_night(tmp_path, warned, Run("kill", other)).outcome == "violation"
+    assert run_night(tmp_path, warned).outcome == "pass"
+    assert triage(tmp_path, known_="all", note="seen") == (replace(old, note="seen"),)
+    assert [(entry.signatures, entry.status) for entry in triage(tmp_path, fixed="all")] == [(old.signatures, FIXED)]
+
+
+def test_triage_prints_the_whole_message_of_a_symptom(tmp_path, capsys):
+    run_night(tmp_path, Run("kill", LOSS, replace(TWO_HOLDERS, evidence="two holders:\nclients 1 and 2")))
+    triage(tmp_path)
+    assert "clients 1 and 2" in capsys.readouterr().out
