@@ -8,7 +8,8 @@ The schedule is a sequence of time slots, which the code calls episodes. A slot 
 - A request fault, alone or together with a fault that can cause a failover.
 
 Each kind of slot gets a share of the testing time, summed over all runs (`TIME_SHARES`). Untried compound faults and
-untried crash points raise the share of their kind.
+untried crash points raise the share of their kind. A fault type or compound fault that several runs have not reached is
+*overdue*, and comes first whatever the shares say.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
 """
@@ -73,6 +74,7 @@ MAX_CATCH_UP_SHARE = 0.2
 
 # A kind of fault that has never reached its state gets so many attempts before the other kinds are repeated.
 ATTEMPTS_TO_REACH_STATE = 2
+OVERDUE_AFTER_RUNS = 4
 SYNC_FAULT_TYPES = (STALL.name, DISK.name)
 
 FAULTS_PER_MIXTURE = 3
@@ -249,6 +251,9 @@ class _EpisodePlanner:
         `TIME_SHARES` lists the categories, such as `crash`, and the share of the time that each should get. Returns the
         category's name and the planned faults.
         """
+        if overdue_types := self._list_overdue_types():
+            fault_type = self._rng.choice(overdue_types)
+            return _episode_type_of(fault_type), [self._plan_least_tried_kind(fault_type, start_ns)]
         shares = self._select_shares()
         scores = {name: seconds / shares[name] for name, seconds in self._seconds_used.items()}
         episode_type = self._pick_lowest_scoring(scores, scores)
@@ -258,6 +263,15 @@ class _EpisodePlanner:
         if episode_type == REQUEST.name and self._rng.random() < FAILOVER_WITH_REQUESTS_PROBABILITY:
             faults += self._plan_failover(start_ns + self._to_scaled_ns(self._rng.uniform(0.3, 1.0)))
         return episode_type, faults
+
+    def _list_overdue_types(self) -> list[str]:
+        """Lists `compound` once for each overdue compound fault. File damage must not come first."""
+        if self._search_history.totals.runs < OVERDUE_AFTER_RUNS:
+            return []
+        attempts = self._weighted_attempts_by_type()
+        types = [name for name in self._kinds_by_type if not attempts[name] and not FAULT_TYPES[name].damages_files]
+        compounds = self._kinds_by_type.get(COMPOUND.name, ())
+        return types + [COMPOUND.name for kind in compounds if not self._attempts_by_kind[kind]]
 
     def _plan_failover(self, start_ns: int) -> list[Fault]:
         candidates = [name for name in self._kinds_by_type if FAULT_TYPES[name].causes_failover]

@@ -231,3 +231,13 @@ def test_category_that_is_far_ahead_does_not_erase_the_lag_of_another():
     memory = SearchHistory()
     memory.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(*each, True) for each in seconds_by_kind.items()]))
     assert plan_chaos_schedule(make_chaos_plan(), memory)[0].family == "compound"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_faults_that_several_runs_have_not_reached_come_first(seed):
+    memory = simulate_search(20)
+    unreached = ("members", "compound:isolated-removal")
+    memory.kinds = {kind: stats for kind, stats in memory.kinds.items() if not kind.startswith(unreached)}
+    faults = plan_chaos_schedule(make_chaos_plan(seed), memory)[:2]
+    assert {fault.family for fault in faults} == {"members", "compound"}
+    assert all(format_fault_type_and_variant(fault).startswith(unreached) for fault in faults)
