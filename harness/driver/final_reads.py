@@ -33,6 +33,24 @@ class PendingFinalRead(NamedTuple):
     node: str
 
 
+def give_up_if_unavailable(loop: LoopState) -> None:
+    """Ends all later waits if the wait for updates has used up the overtime, and reads have been failing as well."""
+    log, recovery = loop.log, loop.log.recovery
+    if recovery.waited_ns.get("updates", 0) < log.longest_wait_ns or loop.outage_ns is None:
+        return
+    failed = [op for op in log.failed if op.at_ns >= loop.outage_ns[0]]
+    read_times_ns = [op.at_ns for op in failed if op.f == WORKLOADS[op.workload].final]
+    if not read_times_ns or read_times_ns[-1] - read_times_ns[0] < log.recovery_timeout_ns:
+        return
+    # The load may have left out some keys and nodes.
+    outage_start_ns = loop.outage_ns[0]
+    reads = [op for op in loop.load.final_ops() if WORKLOADS[op.workload].is_read(op.f, op.value)]
+    send_to_every_node(loop, reads, loop.new_recovery_deadline())
+    if loop.outage_ns and loop.outage_ns[0] == outage_start_ns:
+        # Only the final reads tell whether the adapter is to blame.
+        loop.has_given_up = not any(op.adapter_error for op in log.failed if op.at_ns >= outage_start_ns)
+
+
 def await_convergence(loop: LoopState) -> set[str]:
     """Gives the nodes of a weakly consistent store time to converge after the faults.
 
@@ -42,7 +60,7 @@ def await_convergence(loop: LoopState) -> set[str]:
     key could not be read from any node, the result also contains the placeholder `ANY_NODE`.
     """
     reads = [op for op in loop.load.final_ops() if may_return_stale_state(op, loop.plan.promises)]
-    if not reads or loop.log.has_node_failure:
+    if not reads or loop.is_cluster_lost():
         return set()
     loop.progress.print_message(f"the faults are over; waiting until {_name_read_nodes(loop)} return the same results")
     deadline_ns = loop.new_recovery_deadline()

@@ -82,6 +82,7 @@ def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> 
 
 def _restart_and_read(loop: LoopState, fault: Fault, reads: list[Op], final_results: Results) -> None:
     loop.progress.print_message("killing and restarting the nodes once more")
+    loop.frozen_reads.settle_results()
     loop.unrecovered_faults.add(fault.id)
     loop.cluster.inject(fault)
     loop.cluster.heal(fault.id)

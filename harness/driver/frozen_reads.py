@@ -50,6 +50,7 @@ class _KeyState:
 class FrozenReadDetector:
     def __init__(self) -> None:
         self._keys: dict[tuple[str, str], _KeyState] = {}  # those that were updated last
+        self._settled_results: dict[tuple[str, str], Any] = {}
         # By workload:
         self._newest: dict[str, _Update] = {}
         self._lacks_newest: set[str] = set()
@@ -97,8 +98,13 @@ class FrozenReadDetector:
         """Checks whether the read is for the key of its workload's newest acknowledged update."""
         return read.workload in self._newest and self._newest[read.workload].key == read.key
 
+    def settle_results(self) -> None:
+        """Records that the latest results have had their time to catch up. They no longer count as frozen."""
+        self._settled_results = {key: state.result for key, state in self._keys.items()}
+
     def is_frozen(self, read: Op) -> bool:
-        if (read.workload, read.key) not in self._keys:
+        key = read.workload, read.key
+        if key not in self._keys or (key, self._keys[key].result) in self._settled_results.items():
             return False
         return read.workload in self._lacks_newest or self._invisible_updates[read.workload] >= MIN_INVISIBLE_UPDATES
 

@@ -42,7 +42,12 @@ from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_members import await_members
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
-from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
+from splitbrain.harness.driver.final_reads import (
+    await_convergence,
+    compare_replicas,
+    give_up_if_unavailable,
+    run_final_reads,
+)
 from splitbrain.harness.driver.final_restart import run_final_restart
 from splitbrain.harness.driver.final_updates import await_final_updates
 from splitbrain.harness.driver.first_leader import await_first_leader
@@ -224,6 +229,7 @@ def run_all_test_phases(loop: LoopState) -> None:
             examine_stopped_run(loop)
             return
         await_final_updates(loop)
+        give_up_if_unavailable(loop)
         overdue_nodes = await_convergence(loop)
         run_phases_before_final_reads(loop)
         _begin_final_phase(loop)

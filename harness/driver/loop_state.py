@@ -120,6 +120,7 @@ class LoopState:
     last_progress_tick: int = -1
     # When the first and the last operation failed, since the last success or the end of the faults.
     outage_ns: tuple[int, int] | None = None
+    has_given_up: bool = False  # Nothing has succeeded until the end of the overtime.
 
     def elapsed_ns(self) -> int:
         """Returns the time since the start of the run."""
@@ -141,12 +142,12 @@ class LoopState:
         return round(SURVIVOR_TIMEOUT_SHARE * self.log.recovery_timeout_ns)
 
     def is_cluster_lost(self) -> bool:
-        """Returns whether a node's failure has ended the run, or nothing succeeds without the abandoned nodes."""
+        """Returns whether a node's failure has ended the run, or nothing has succeeded in all the time allowed."""
         if self.log.abandoned_nodes:
             first_ns, last_ns = self.outage_ns or (0, 0)
             if last_ns - first_ns >= self.survivor_timeout_ns or not self.nodes_expected_to_serve():
                 return True
-        return self.log.has_node_failure
+        return self.has_given_up or self.log.has_node_failure
 
     def should_stop_load(self) -> bool:
         """Returns whether clients should stop early: a violation was found, or a node has failed or keeps crashing."""

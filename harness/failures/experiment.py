@@ -33,7 +33,7 @@ from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.trial_planner import TrialPlanner
 from splitbrain.harness.failures.trial_setups import TrialSetups
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,
     Experiment,
@@ -122,7 +122,7 @@ def estimate_experiment_seconds(
             return None
         # Only the adapter knows the other values, and they do not change the estimate.
         planner = subject.create_planner(dict.fromkeys(subject.plan.varied_options, ("",)), read_experiment(failed_run))
-        return _estimate_seconds(planner, subject.overhead_seconds)
+        return _estimate_seconds(planner, subject)
     except EXPECTED_ERRORS:
         return None  # `run_experiment` reports them.
     except Exception:
@@ -130,9 +130,12 @@ def estimate_experiment_seconds(
         return None
 
 
-def _estimate_seconds(planner: TrialPlanner, overhead_seconds: float) -> float | None:
-    choices = planner.list_choices(0, overhead_seconds)
-    return min((choice.estimate_seconds(overhead_seconds) + REPORT_SECONDS for choice in choices), default=None)
+def _estimate_seconds(planner: TrialPlanner, subject: _Subject) -> float | None:
+    estimates = [
+        max(choice.estimate_seconds(subject.overhead_seconds), choice.setup.seconds + subject.wait_seconds)
+        for choice in planner.list_choices(0, subject.overhead_seconds)
+    ]
+    return min(estimates) + REPORT_SECONDS if estimates else None
 
 
 class _Subject(NamedTuple):
@@ -143,6 +146,7 @@ class _Subject(NamedTuple):
     plan: Plan  # leads to the store's search history
     setups: TrialSetups
     overhead_seconds: float
+    wait_seconds: float  # A liveness violation shows only after this wait, in every run.
     other_runs: Sequence[Observation] = ()
 
     def load_observations(self) -> list[Observation]:
@@ -173,9 +177,10 @@ def _find_subject(run: RunFiles, results_folder: Path) -> _Subject | None:
         return None
     setups = TrialSetups(run, violation)
     overhead_seconds = run.metadata.get("wall_seconds", 0) - setups.plan.seconds
+    wait_seconds = overhead_seconds if violation.check == Check.LIVENESS else 0.0
     overhead_seconds = min(MAX_OVERHEAD_SECONDS, max(MIN_OVERHEAD_SECONDS, overhead_seconds))
     plan = replace(setups.plan, out=str(results_folder))
-    return _Subject(identify(violation).signature, observation, plan, setups, overhead_seconds)
+    return _Subject(identify(violation).signature, observation, plan, setups, overhead_seconds, wait_seconds)
 
 
 def _list_other_values(plan: Plan) -> dict[str, list[str]]:
@@ -217,7 +222,7 @@ class _Experimenter:
         budget = f"{max(0, self._series.budget_seconds + REPORT_SECONDS):.0f} s"
         if setup:
             self._progress.print_message(f"finding the cause by experiment, in at most {budget}")
-        elif seconds := _estimate_seconds(self._planner, self._subject.overhead_seconds):
+        elif seconds := _estimate_seconds(self._planner, self._subject):
             self._progress.print_message(f"no experiment on the cause: it needs {seconds:.0f} s, and has {budget}")
         try:
             if not earlier and (self._planner.evidence.needed or self._subject.setups.has_failed_before_any_fault):
@@ -235,7 +240,8 @@ class _Experimenter:
     def _choose_next_setup(self) -> Setup | None:
         """The decision must fit into the budget at the usual pace, and its next run even at the slowest."""
         series = self._series
-        usual_seconds, worst_seconds = median(self._overheads_seconds), max(self._overheads_seconds)
+        usual_seconds = median(self._overheads_seconds)
+        worst_seconds = max(*self._overheads_seconds, self._subject.wait_seconds)
         for choice in self._planner.list_choices(series.budget_seconds - series.elapsed_seconds, usual_seconds):
             if series.has_time_for(max(choice.estimate_seconds(usual_seconds), choice.setup.seconds + worst_seconds)):
                 return choice.setup

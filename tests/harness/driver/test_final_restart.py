@@ -142,3 +142,17 @@ def test_earlier_results_need_not_have_their_earlier_revision(monkeypatch: pytes
     )
     log = run_store(be_empty_for(0), STALE_PLAN)
     assert 0 < log.history[-1]["t"] - log.last_heal_ns < SECOND // 10
+
+
+@pytest.mark.parametrize("lag_seconds", [0, 2])
+def test_earlier_loss_is_not_waited_for_again_but_a_new_lag_is(lag_seconds: int) -> None:
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        is_dropped = request.f == "increase" and request.key not in state
+        if is_dropped:
+            state[request.key] = 0
+        return correct_response(request, {} if is_dropped or 0 <= seconds < lag_seconds else state)
+
+    log = run_store(respond, replace(PLAN, workloads=("counter",), recovery_seconds=10.0))
+    assert "healed" in log.steps_by_phase("final-restart")
+    assert lag_seconds <= (log.history[-1]["t"] - log.last_heal_ns) / SECOND < 2 * lag_seconds + 1
+    assert "lost-update" in list_violations(log)

@@ -323,6 +323,17 @@ def test_experiment_that_cannot_decide_in_time_does_not_start(store):
     assert 0 < store.seconds <= seconds
 
 
+def test_experiment_on_liveness_needs_time_for_the_whole_wait(store):
+    findings = [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads")]
+    metadata = read_run(store.folder).metadata | {"findings": findings, "wall_seconds": store.plan.seconds + 150}
+    (store.folder / "run.json").write_bytes(msgspec.json.encode(metadata))
+    store.signature = identify(findings[0]).signature
+    store.fail_after((KILL,))
+    assert experiment.estimate_experiment_seconds(store.folder, store.folder.parent) > 150
+    assert store.experiment(lambda _: findings, 150) is None
+    assert store.experiment(lambda _: findings, 300)
+
+
 def test_ctrl_c_keeps_the_counts_so_far_and_the_experiment_can_be_continued(store):
     runs = iter([store.failure, PASS, [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]])
     with pytest.raises(KeyboardInterrupt):

@@ -48,7 +48,7 @@ def make_cluster(failing, seconds, since_ns=PAUSE.at):
 def test_store_that_never_recovers_is_told_the_wait_and_how_to_raise_it(make_run, failing, rule):
     result = make_run(make_cluster(failing, math.inf), **FAULTS)
     assert compute_violation_signatures(result.findings) == (f"liveness/{rule}",)
-    assert f"Splitbrain waited {140 if rule == 'updates' else 160} s" in result.reasons[0]
+    assert "Splitbrain waited 140 s" in result.reasons[0]
     assert "`recovery_timeout_seconds`" in result.reasons[0]
 
 

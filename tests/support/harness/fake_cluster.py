@@ -153,6 +153,10 @@ def correct_response(request: OperationRequest, state: dict[str, Any]) -> Operat
             return OperationAttempt(node, 409, "cas-mismatch", definite=True, body={"actual": state.get(request.key)})
         case "cas":
             state[request.key] = request.value[1]
+        case "total":
+            return OperationAttempt(node, 200, body={"value": state.get(request.key, 0)})
+        case "increase":
+            state[request.key] = state.get(request.key, 0) + request.value
         case "write":
             state[request.key] = request.value
         case "append":
