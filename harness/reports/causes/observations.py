@@ -48,7 +48,10 @@ def list_observations(
 ) -> Iterator[Observation]:
     """`told` are the steps that the story names."""
     last_good, wrong = incident.last_good, incident.first_wrong
-    if window.end_ns < incident.end_ns:
+    earlier = _observe_earlier_wrong(incident.fate, window.start_ns) if incident.fate and not incident.rival else None
+    if earlier:
+        yield earlier
+    if window.end_ns < (earlier.at_ns if earlier else incident.end_ns):
         yield Observation(window.end_ns, "an earlier wrong response, presumably with the same cause")
     for event in list_own_exits(run, incident, window):
         message = f": {quote}" if (quote := quote_exit(event).rstrip(".")) else ""
@@ -94,8 +97,6 @@ def _observe_responses(
         yield Observation(operation.last_event_ns, text)
     if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
         yield unknown
-    if incident.fate and not rival and (earlier := _observe_earlier_wrong(incident.fate, incident.start_ns)):
-        yield earlier
 
 
 def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:

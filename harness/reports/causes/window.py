@@ -49,9 +49,10 @@ def find_window(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -
         return Window(0, end_ns, (0, end_ns))
     if incident.symptom is Symptom.NODE_FAILURE:
         return Window(_find_last_work_ns(run, incident, steps), end_ns, (end_ns, end_ns))
-    if (onset_ns := _find_onset_ns(run, incident)) < incident.start_ns:
-        return Window(max(0, onset_ns - ONSET_CONTEXT_NS), onset_ns, (onset_ns, onset_ns))
-    last_right = _find_last_right_response(run, incident)
+    end_ns = _find_onset_ns(run, incident)
+    if end_ns < incident.start_ns:
+        return Window(max(0, end_ns - ONSET_CONTEXT_NS), end_ns, (end_ns, end_ns))
+    last_right = _find_last_right_response(run, incident, end_ns)
     start_ns = last_right.start_ns if last_right else incident.start_ns
     opening = last_right or incident.update
     is_missing = incident.symptom is not Symptom.EXTRA_EFFECT
@@ -86,22 +87,34 @@ def _find_last_work_ns(run: RunFiles, incident: Incident, steps: Sequence[FaultS
 
 
 def _find_onset_ns(run: RunFiles, incident: Incident) -> int:
-    """Replicas may have diverged before the update in question. Returns the time of the first sign of that."""
-    finding = incident.finding
+    """Returns when the damage first showed. Only a divergence can be older than the update in question."""
+    finding, earlier_ns = incident.finding, _find_earlier_wrong_ns(run, incident)
     if finding is None or finding.rule not in {rules.DIVERGED, rules.REFUSED}:
-        return incident.end_ns
+        return earlier_ns if earlier_ns > incident.start_ns else incident.end_ns
     signature = compute_finding_signature(finding)
     signs = [symptom for symptom in run.symptoms if symptom.explained_by == signature and symptom.rule != finding.rule]
-    return min((sign.at_ns for sign in signs if sign.at_ns is not None), default=incident.end_ns)
+    return min([earlier_ns, *(sign.at_ns for sign in signs if sign.at_ns is not None)])
 
 
-def _find_last_right_response(run: RunFiles, incident: Incident) -> RecordedOperation | None:
+def _find_earlier_wrong_ns(run: RunFiles, incident: Incident) -> int:
+    """Returns the time of the key's first wrong response, unless another violation may account for that."""
+    earlier = incident.fate.earlier_wrong if incident.fate and incident.symptom is Symptom.WRONG_STATE else None
+    if earlier is None or earlier.return_time is None:
+        return incident.end_ns
+    # The run may be focused on one finding.
+    others = (each for each in (*run.findings, *run.symptoms) if each != incident.finding and not each.explained_by)
+    if any(each.check == Check.HISTORY and (each.at_ns or 0) <= earlier.return_time for each in others):
+        return incident.end_ns
+    return earlier.return_time
+
+
+def _find_last_right_response(run: RunFiles, incident: Incident, end_ns: int) -> RecordedOperation | None:
     """That another node still had the value says nothing about the nodes that lacked it."""
     wrong, update, nodes = incident.first_wrong, incident.update, incident.list_wrong_nodes()
     if wrong is None or incident.symptom is Symptom.EXTRA_EFFECT:
         return None
     for operation in reversed(run.operations):
-        is_between = incident.start_ns <= operation.start_ns and operation.last_event_ns <= wrong.start_ns
+        is_between = incident.start_ns <= operation.start_ns and operation.last_event_ns <= min(wrong.start_ns, end_ns)
         if not is_between or operation.node not in nodes:
             continue
         if incident.rival and operation.node == incident.rival.node != wrong.node:

@@ -571,3 +571,26 @@ def test_response_that_lacks_another_element_is_neither_good_nor_wrong_for_havin
     run = load([*appends, *reads], model="append")
     captions = [(moment.caption, moment.text) for moment in draw_picture(run, tell_story(run)).list_columns()]
     assert captions[1:4] == [("wrong", "[2]"), ("last seen", "has 2"), ("wrong", "lacks 2")]
+
+
+@pytest.mark.parametrize(
+    "rule, earlier_seconds, is_other_bug, suspect_seconds",
+    [
+        ("updates-diverged", 0.8, False, [0.5]),
+        ("updates-diverged", 0.8, True, [8]),
+        ("lost-update", 3, False, []),
+        ("lost-update", 3, True, [8]),
+        ("lost-update", 0.8, False, [8]),
+    ],
+)
+def test_window_closes_with_the_first_wrong_response_of_the_key(
+    load, rule, earlier_seconds, is_other_bug, suspect_seconds
+):
+    run, earlier_ns = load(LOST_WRITE, kill("n2", 0.5), kill("n2", 8)), round(earlier_seconds * SECOND)
+    fate = run.checks[0]["fate"]
+    fate["earlier_wrong"] = {**fate["first_wrong"], "return_time": earlier_ns}
+    finding = {"outcome": "violation", "check": "history", "subject": "mine", "rule": rule}
+    run.metadata["findings"] = [finding, *is_other_bug * [{**finding, "rule": "stale-read", "at_ns": earlier_ns}]]
+    story = tell_story(run)
+    assert [step.start_ns / SECOND for step in story.told_steps] == suspect_seconds
+    assert list_suspect_steps(run, run.findings[0], list_fault_steps(run)) == story.steps
