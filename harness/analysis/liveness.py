@@ -198,7 +198,7 @@ def _had_fair_chance_to_recover(log: RunLog) -> bool:
 
 def _describe_missing_reads(log: RunLog) -> str:
     if unread := log.unread_keys:
-        detail = f"{len(unread)} of {format_count(log.final_read_count, 'key')} could not be read (first: {unread[0]})"
+        detail = f"{len(unread)} of {format_count(log.final_read_count, 'final read')} failed (first key: {unread[0]})"
     else:
         detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.unresponsive_nodes)
     headline = f"{_describe_end(log)}, {detail}, though this machine itself did not stall"

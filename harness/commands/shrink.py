@@ -164,7 +164,7 @@ def _print_shrink_result(result: ShrinkResult, target: Path) -> None:
     """
     cluster = result.scenario.plan.cluster
     is_simulated = cluster == "sim"
-    print_plain(f"{result.scenario.failure}: {result.before} -> {result.after}")
+    print_plain(f"{result.scenario.signature or result.scenario.failure}: {result.before} -> {result.after}")
     for number, line in enumerate(result.scenario.summary, 1):
         print_plain(f"  {number:2}  {line}")
     if result.ended_by:

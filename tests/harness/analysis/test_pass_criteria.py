@@ -484,6 +484,7 @@ def test_liveness_violation_quotes_the_error_of_the_missing_reads(unread_keys: l
         attempt = OperationAttempt(node, error=message)
         log.failed += count * [FailedOperation(seconds * SECOND, "register", f, (attempt,))]
     assert f"the most frequent error: {error};" in decide_outcome(log)[1]
+    assert ("1 of 12 final reads" in decide_outcome(log)[1]) == bool(unread_keys)
 
 
 def test_unresponsive_node_is_a_liveness_violation_unless_the_harness_stalled() -> None:

@@ -304,7 +304,9 @@ def test_shrink_command_writes_and_prints_a_minimal_scenario(
     assert simulate(stored).failure == stored.failure
     # Shrinking the result again must leave it unchanged.
     assert run_command_line(["shrink", str(target), "--out", str(target)]) == 0
-    assert "1-minimal" in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert printed.startswith(f"{stored.signature}: ")
+    assert "1-minimal" in printed
     assert decode_scenario(target.read_bytes()) == stored
 
 
