@@ -13,6 +13,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard
+from splitbrain.harness.holds.places import Place
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND
 
@@ -29,6 +30,7 @@ class Effect(StrEnum):
     POWER_CUT = "power cut"
     RESTARTS = "restarts"  # several, at times that an earlier release did not record
     PAUSE = "paused"
+    HOLD = "threads held"
     CUT_OFF = "cut off"
     BAD_LINKS = "bad links"  # Messages are delayed, duplicated, or lost at times.
     BAD_REQUESTS = "request faults"
@@ -41,6 +43,17 @@ class Effect(StrEnum):
 
 
 PREDICATES = {Effect.KILL: "was killed", Effect.POWER_CUT: "lost power", Effect.PAUSE: "was paused"}
+
+
+class RecordedHold(msgspec.Struct, frozen=True):
+    """The time for which one thread stood still at a place."""
+
+    place: Place
+    start_ns: int
+    end_ns: int
+
+    def shift(self, delta_ns: int) -> RecordedHold:
+        return RecordedHold(self.place, self.start_ns + delta_ns, self.end_ns + delta_ns)
 
 
 class FaultStep(msgspec.Struct, frozen=True):
@@ -59,6 +72,7 @@ class FaultStep(msgspec.Struct, frozen=True):
     safeguards: dict[str, dict[str, Ext4Safeguard]] = {}
     torn_files: dict[str, list[str]] = {}  # those that kept a part of what was appended, by node
     has_reverted_names: bool = False  # whether a power cut undid the creation, rename or removal of a file
+    holds: tuple[RecordedHold, ...] = ()  # for HOLD
 
     @property
     def takes_nodes_down(self) -> bool:

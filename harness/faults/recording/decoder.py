@@ -1,7 +1,7 @@
 """Turns recorded faults into their steps, for the analysis and for reports alike.
 
-Crashes and compound faults record all their steps. Other faults record their kills and power cuts at most, and the
-rest follows from their phases (`inferred.py`).
+Crashes, holds and compound faults record all their steps. Other faults record their kills and power cuts at most, and
+the rest follows from their phases (`inferred.py`).
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ def _read_typed_steps(fault: RecordedFault) -> Iterator[FaultStep]:
             undo_times_ns.update({(undo.undoes, node): record.at_ns for node in undo.nodes})
     for at_ns, start in starts:
         step = FaultStep(fault.id, start.effect, start.nodes, at_ns - start.age_ns, None, start.text, start.links)
-        step = replace(step, crash_point=start.crash_point, is_graceful=start.is_graceful)
+        holds = tuple(hold.shift(step.start_ns) for hold in start.holds)
+        step = replace(step, crash_point=start.crash_point, is_graceful=start.is_graceful, holds=holds)
         nodes_by_end: dict[int | None, list[str]] = {}
         for node in start.nodes:
             end_ns = undo_times_ns.get((start.step, node), None if step.takes_nodes_down else fault.end_ns)

@@ -15,7 +15,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Edge, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.step import PREDICATES, Effect, format_clause
+from splitbrain.harness.faults.step import PREDICATES, Effect, RecordedHold, format_clause
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFaultContext
 
 # These words tell people and scripts that read `faults.jsonl` how the state of a process has changed.
@@ -35,6 +35,7 @@ class StepStart(msgspec.Struct, frozen=True, omit_defaults=True):
     is_graceful: bool = False
     age_ns: int = 0  # how long before this record the step began
     action: str = ""
+    holds: tuple[RecordedHold, ...] = ()  # Their times count from the start of the step.
 
 
 class StepUndo(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -92,6 +93,23 @@ class StepRecorder:
         for earlier in [each for each in self._open_steps if each.text == text]:
             self.end(earlier)
         return self.begin(effect, nodes, text)
+
+    def record_holds(self, node: str, holds: Sequence[RecordedHold]) -> None:
+        """Records a step from the first of these holds until now."""
+        since_ns = min(hold.start_ns for hold in holds)
+        places = {hold.place for hold in holds}
+        where = f"in {holds[0].place.describe()}" if len(places) == 1 else f"at {len(places)} places"
+        text = f"a thread of {node} was held {where}" if len(holds) == 1 else f"threads of {node} were held {where}"
+        start = StepStart(
+            next(self._numbers),
+            Effect.HOLD,
+            (node,),
+            text,
+            holds=tuple(hold.shift(-since_ns) for hold in holds),
+            age_ns=self.now_ns() - since_ns,
+        )
+        self._report_record(start)
+        self._report_record(StepUndo(start.step, start.nodes))
 
     def end(self, start: StepStart) -> None:
         """Records the undo of any step but a kill or a power cut."""

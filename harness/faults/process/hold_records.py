@@ -1,0 +1,38 @@
+"""Defines the kinds and the parameters of a `hold` fault, for all that plan or read one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated
+
+import msgspec
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.faults.fault_type import InvalidParameter
+from splitbrain.harness.holds.places import Place
+
+HOLD_TYPE_NAME = "hold"
+RESUME_KIND, KILL_KIND = "resume", "kill"
+HOLD_WITH_KILL = f"{HOLD_TYPE_NAME}:{KILL_KIND}"
+EXPECTED_VALUES = {
+    "seed": "a whole number",
+    "places": "a list of one or more objects, each with the function, offset, file, line and kind of a place",
+}
+
+
+class HoldParameters(msgspec.Struct, frozen=True):
+    seed: int = 0
+    # None allows all places. The fault then stores here where it has held, so that a replay needs no search history.
+    places: Annotated[tuple[Place, ...], msgspec.Meta(min_length=1)] | None = None
+
+    @classmethod
+    def from_fault(cls, fault: Fault) -> HoldParameters:
+        return msgspec.convert(fault.parameters, cls)
+
+
+def find_invalid_hold_parameters(fault: Fault) -> Iterator[InvalidParameter]:
+    for name in sorted(EXPECTED_VALUES.keys() & fault.parameters.keys()):
+        try:
+            msgspec.convert({name: fault.parameters[name]}, HoldParameters)
+        except msgspec.ValidationError:
+            yield InvalidParameter(name, fault.parameters[name], EXPECTED_VALUES[name])
