@@ -5,6 +5,9 @@ A *candidate* is a condition that came before every sighting of the failure: one
 can show that a power cut is needed. A candidate is *needed* if it is unlikely that the failure has spared all controls
 by chance (Fisher's exact test). An anomaly that is named after a kind of request needs that kind by definition.
 A *lead* is an undecided candidate that would pass the test if it were the only one.
+
+*Alternatives* are refuted conditions of which one came before every sighting: several values of a setting, or two
+suspect types of fault. They are weighed like one candidate, but only steer the search.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import combinations
 from typing import NamedTuple
 
 import msgspec
@@ -82,12 +86,18 @@ class Evidence(msgspec.Struct, frozen=True):
         return [support for support in self.undecided if support.is_significant_alone]
 
 
+class Alternatives(NamedTuple):
+    conditions: tuple[Condition, ...]
+    support: Support
+
+
 class LearnedFailure(msgspec.Struct, frozen=True):
     signature: str  # the one that names its group
     sightings: dict[str, Failure]  # by the name of the run, the oldest first
     evidence: Evidence
     # What earlier failures with this anomaly need, and this one does not.
     came_without: ConditionSet = ConditionSet()
+    alternatives: tuple[Alternatives, ...] = ()
 
 
 class _Run(NamedTuple):
@@ -123,7 +133,8 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
             needed = _find_contradicted_conditions(runs) if needs_conditions(name) else frozenset()
             own = [run for run in runs if not run.has_failed or needed <= run.present]
             sightings = {run.name: Failure(name, ConditionSet.of(run.present)) for run in own if run.has_failed}
-            yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without))
+            alternatives = (*_list_setting_alternatives(own), *_list_fault_alternatives(own))
+            yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without), alternatives)
             runs = [run for run in runs if run.name not in sightings]
             came_without |= needed
 
@@ -153,6 +164,39 @@ def _learn(runs: Sequence[_Run]) -> Evidence:
         needed = [*(support for support in needed if support.condition not in implied), best]
         candidates = candidates.difference(implied)
         runs = [run for run in runs if best.condition in run.present]
+
+
+def _list_setting_alternatives(runs: Sequence[_Run]) -> list[Alternatives]:
+    values: dict[str, list[Condition]] = {}
+    for condition in sorted({condition for run in runs if run.has_failed for condition in run.present}):
+        if condition.kind == ConditionKind.SETTING:
+            values.setdefault(condition.name.partition("=")[0], []).append(condition)
+    return [each for each in _weigh_alternatives(map(tuple, values.values()), runs) if each.support.controls]
+
+
+def _list_fault_alternatives(runs: Sequence[_Run]) -> list[Alternatives]:
+    names = sorted({name for run in runs for name in ConditionSet.of(run.suspects).faults})
+    pairs = combinations(ConditionSet(faults=tuple(names)), 2)
+    return [each for each in _weigh_alternatives(pairs, runs) if each.support.is_suspect]
+
+
+def _weigh_alternatives(groups: Iterable[tuple[Condition, ...]], runs: Sequence[_Run]) -> Iterator[Alternatives]:
+    sighted = [run.present for run in runs if run.has_failed]
+    candidates = frozenset.intersection(*sighted)
+    refuted = [group for group in groups if candidates.isdisjoint(group)]
+    for group in refuted:
+        if any(present.isdisjoint(group) for present in sighted):
+            continue
+        either = Condition(group[0].kind, " or ".join(condition.name for condition in group))
+        merged = [
+            run._replace(present=_merge(run.present, group, either), suspects=_merge(run.suspects, group, either))
+            for run in runs
+        ]
+        yield Alternatives(group, _weigh(either, merged, len(refuted)))
+
+
+def _merge(conditions: frozenset[Condition], group: Collection[Condition], either: Condition) -> frozenset[Condition]:
+    return frozenset(either if condition in group else condition for condition in conditions)
 
 
 def _select_runs_with_verdict(signatures: Collection[str], observations: Iterable[Observation]) -> Iterator[_Run]:

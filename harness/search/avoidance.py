@@ -1,8 +1,8 @@
 """Steers chaos away from failures that are known or keep coming back, so that they do not hide others.
 
-Each such failure has a *target*: the narrowest condition that it needs, or else the most promising candidate. Two of
-three runs do without the target. They go deeper, and are the controls that show whether it is needed. The third run
-keeps it, so that it is still tested, and a fix is noticed.
+Each such failure has a *target*: the narrowest condition that it needs, or else the most promising candidate or
+alternatives, such as a pause or a stall. Two of three runs do without the target. They go deeper, and are the controls
+that show whether it is needed. The third run keeps it, so that it is still tested, and a fix is noticed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from splitbrain.harness.diagnosis.conditions import (
     ConditionKind,
     ConditionSet,
 )
-from splitbrain.harness.diagnosis.evidence import Evidence, has_failure, learn_failures
+from splitbrain.harness.diagnosis.evidence import Evidence, LearnedFailure, Support, has_failure, learn_failures
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.faults.admin.version import VERSION
@@ -49,7 +49,7 @@ VariedSettings = Mapping[str, Sequence[Any]]
 
 
 class _Target(NamedTuple):
-    condition: Condition
+    conditions: tuple[Condition, ...]  # one, or alternatives
     # Targets with the same cycle are avoided in the same runs. Needed ones share a cycle, so that those runs meet no
     # known failure. A candidate has its own, or it would get the credit for the absence of another.
     cycle: str = ""
@@ -59,19 +59,20 @@ def steer_plan(
     plan: Plan, history: SearchHistory, known: Sequence[Failure], varied: VariedSettings, *, opens_night: bool = False
 ) -> Plan:
     """Returns the plan with what this run avoids and keeps. Whatever the user has fixed by options stays."""
-    targets: dict[Condition, str] = {}
+    targets: dict[tuple[Condition, ...], str] = {}
     for target in _list_targets(history, known, partial(_can_avoid, plan, varied), plan.seed):
-        targets[target.condition] = min(target.cycle, targets.get(target.condition, target.cycle))
+        targets[target.conditions] = min(target.cycle, targets.get(target.conditions, target.cycle))
     # Otherwise a short night could pass, merely because all its runs avoid a failure that nobody has marked.
     keeps_all = opens_night and _has_unmarked_failure(history, known)
-    kept = []
-    for condition, cycle in targets.items():
+    kept: list[Condition] = []
+    for conditions, cycle in targets.items():
         block, position = divmod(plan.seed, CYCLE_RUNS)
         is_its_turn = position == Random(f"avoidance/{cycle}/{block}").randrange(CYCLE_RUNS)  # noqa: S311
-        if keeps_all or is_its_turn or _is_overdue(history, condition) or not _can_avoid(plan, varied, condition):
-            kept.append(condition)
-        else:
-            plan = replace(plan, avoided=(*plan.avoided, (condition.kind.value, condition.name)))
+        if keeps_all or is_its_turn or _is_overdue(history, conditions) or not _can_avoid_all(plan, varied, conditions):
+            kept += conditions
+            continue
+        plan = _avoid(plan, conditions)
+        for condition in conditions:
             kept += condition.list_implied()[1:2]  # Without power cuts, it is kills that may show a second bug.
     faults = [_choose_fault(plan, history, each) for each in kept if each.kind == ConditionKind.FAULT]
     return replace(
@@ -88,6 +89,11 @@ def list_avoided(plan: Plan) -> list[Condition]:
     return [Condition(ConditionKind(kind), name) for kind, name in plan.avoided]
 
 
+def _avoid(plan: Plan, conditions: Iterable[Condition]) -> Plan:
+    added = ((condition.kind.value, condition.name) for condition in conditions)
+    return replace(plan, avoided=tuple(dict.fromkeys((*plan.avoided, *added))))
+
+
 def _list_recent_runs(history: SearchHistory) -> list[Observation]:
     return [each for each in history.observations if not each.experiment][-RECENT_RUNS:]
 
@@ -97,10 +103,10 @@ def _has_unmarked_failure(history: SearchHistory, known: Sequence[Failure]) -> b
     return any(all(match_failure(mark, seen) is not Match.SAME for mark in known) for seen in failures)
 
 
-def _is_overdue(history: SearchHistory, condition: Condition) -> bool:
-    """A campaign may run the same few seeds every night, and none of them may have the condition's turn."""
+def _is_overdue(history: SearchHistory, conditions: Sequence[Condition]) -> bool:
+    """A campaign may run the same few seeds every night, and none of them may have the target's turn."""
     latest = [each.conditions for each in _list_recent_runs(history)[-MAX_GAP_RUNS:]]
-    return len(latest) == MAX_GAP_RUNS and not any(condition in each.expand() for each in latest)
+    return len(latest) == MAX_GAP_RUNS and all(each.expand().isdisjoint(conditions) for each in latest)
 
 
 def _list_targets(
@@ -110,7 +116,8 @@ def _list_targets(
     marks = {mark: _select_narrowest(filter(can_avoid, mark.conditions)) for mark in known}
     learned_targets = []
     recent = _list_recent_runs(history)
-    for learned in learn_failures(history.observations):
+    # Where targets conflict, as the values of one setting do, the most frequent failure has its way.
+    for learned in sorted(learn_failures(history.observations), key=lambda each: -len(each.sightings)):
         own_marks = [
             mark
             for mark in marks
@@ -122,8 +129,8 @@ def _list_targets(
         if marked := {mark: condition for mark in own_marks if (condition := marks[mark])}:
             marks.update({mark: _narrow(condition, learned.evidence, can_avoid) for mark, condition in marked.items()})
         elif learned.evidence.needed or _can_be_decided(learned.signature, recent):
-            learned_targets += _choose_targets(learned.evidence, can_avoid, seed)
-    yield from (_Target(condition) for condition in marks.values() if condition)
+            learned_targets += _choose_targets(learned, can_avoid, seed)
+    yield from (_Target((condition,)) for condition in marks.values() if condition)
     yield from learned_targets
 
 
@@ -138,25 +145,27 @@ def _narrow(needed: Condition, evidence: Evidence, can_avoid: Callable[[Conditio
     return next((each for each in suspects if needed in each.list_implied()[1:] and can_avoid(each)), needed)
 
 
-def _choose_targets(evidence: Evidence, can_avoid: Callable[[Condition], bool], seed: int) -> list[_Target]:
+def _choose_targets(learned: LearnedFailure, can_avoid: Callable[[Condition], bool], seed: int) -> list[_Target]:
+    evidence = learned.evidence
     candidates = [support for support in evidence.undecided if can_avoid(support.condition)]
     if needed := _select_narrowest(filter(can_avoid, evidence.conditions)):
-        return [_Target(_narrow(needed, evidence, can_avoid))]
-    if not candidates:
-        return []
-    best = candidates[0]
+        return [_Target((_narrow(needed, evidence, can_avoid),))]
+    options: list[tuple[tuple[Condition, ...], Support]] = [((each.condition,), each) for each in candidates[:1]]
+    options += [each for each in learned.alternatives if all(map(can_avoid, each.conditions))]
+    if promising := [(conditions, each) for conditions, each in options if each.is_suspect or each.chance < 1]:
+        conditions, best = min(promising, key=lambda option: (option[1].chance, -option[1].suspected))
+        is_settled = len(conditions) > 1 and best.is_significant
+        return [_Target(conditions, "" if is_settled else best.condition.name)]
     requests = [support.condition for support in candidates if support.condition.kind == ConditionKind.REQUEST]
-    if best.is_suspect or best.chance < 1:
-        return [_Target(best.condition, best.condition.name)]
     if any(each.condition.name == ANY_FAULT and each.is_suspect for each in (*evidence.needed, *evidence.undecided)):
         requests = []  # It follows faults of several types. Halving the requests would only thin out the search.
     if not requests:
         others = (each.condition for each in candidates if each.condition.kind != ConditionKind.REQUEST)
-        return [_Target(condition, condition.name) for condition in islice(others, 1)]
+        return [_Target((condition,), condition.name) for condition in islice(others, 1)]
     # Nothing stands out, as when one request does damage that only others show. Halving finds it fastest.
     rng = Random(f"{seed}/avoidance/requests")  # noqa: S311 - not used for security
     narrowest = list(ConditionSet.of(requests))
-    return [_Target(request, ConditionKind.REQUEST) for request in rng.sample(narrowest, (len(narrowest) + 1) // 2)]
+    return [_Target((each,), ConditionKind.REQUEST) for each in rng.sample(narrowest, (len(narrowest) + 1) // 2)]
 
 
 def _select_narrowest(conditions: Iterable[Condition]) -> Condition | None:
@@ -165,8 +174,12 @@ def _select_narrowest(conditions: Iterable[Condition]) -> Condition | None:
     )
 
 
+def _can_avoid_all(plan: Plan, varied: VariedSettings, conditions: Sequence[Condition]) -> bool:
+    return all(_can_avoid(_avoid(plan, conditions), varied, condition) for condition in conditions)
+
+
 def _can_avoid(plan: Plan, varied: VariedSettings, condition: Condition) -> bool:
-    without = replace(plan, avoided=(*plan.avoided, condition))
+    without = _avoid(plan, [condition])
     if condition.kind == ConditionKind.REQUEST:
         return not plan.vary_load and condition.name in list_optional_requests(plan)
     if condition.kind == ConditionKind.SETTING:

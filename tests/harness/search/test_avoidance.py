@@ -23,12 +23,12 @@ POWER, KILL, NOTHING = ConditionSet(faults=("power",)), ConditionSet(faults=("ki
 FAULTS = [Condition(ConditionKind.FAULT, name) for name in list_fault_condition_names()]
 
 
-def search(bugs, seeds, *, history=None, known=(), plan=PLAN, suspects=None):
+def search(bugs, seeds, *, history=None, known=(), plan=PLAN, suspects=None, varied=VARIED):
     """Each bug is a `Failure` that shows in every run with its conditions."""
     history = history or SearchHistory()
     for seed in seeds:
-        drawn = () if plan.options else (f"cache={Random(seed).choice(VARIED['cache'])}",)
-        run = steer_plan(replace(plan, seed=seed, varied_options=drawn), history, known, VARIED)
+        drawn = () if plan.options else (f"cache={Random(seed).choice(varied['cache'])}",)
+        run = steer_plan(replace(plan, seed=seed, varied_options=drawn), history, known, varied)
         names = {format_fault_type_and_variant(fault) for fault in plan_chaos_schedule(run, history)}
         present = ConditionSet(
             (*run.options, *run.varied_options),
@@ -65,6 +65,18 @@ def test_the_search_learns_what_a_failure_needs_and_does_without_it_in_two_of_th
     history = search([Failure(LOSS, needs)], range(27), suspects=suspects)
     assert learn_conditions([LOSS], history.observations).conditions == needs
     assert count_failed(history, last=9) == 3
+
+
+def test_all_values_of_a_setting_that_give_a_failure_are_avoided_together():
+    bug = Failure(LOSS, ConditionSet(settings=("cache=tiny", "cache=small")))
+    history = search([bug], range(24), suspects=KILL, varied={"cache": ("tiny", "small", "large")})
+    assert count_failed(history, last=12) == 4
+
+
+def test_two_faults_of_which_either_is_enough_are_avoided_together():
+    history = search([Failure(LOSS, ConditionSet(faults=(name,))) for name in ("pause", "clock")], range(21))
+    assert count_failed(history, last=9) == 3
+    assert not learn_conditions([LOSS], history.observations).needed
 
 
 def test_two_failures_each_get_their_own_condition_and_are_avoided_together():
@@ -143,7 +155,7 @@ def test_a_rare_form_of_a_frequent_failure_does_not_steer_the_search():
 
 
 def test_a_failure_that_follows_faults_of_several_types_costs_no_requests():
-    faults = [ConditionSet(faults=(name,)) for name in ("pause", "stall")]
+    faults = [ConditionSet(faults=(name,)) for name in ("pause", "stall", "clock")]
     assert not list_avoided_after(
         [Sighting(Failure(LOSS, replace(each, requests=PLAN.adapter_requests)), each) for each in faults]
     )
