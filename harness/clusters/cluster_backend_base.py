@@ -11,6 +11,7 @@ from pathlib import Path
 from splitbrain.harness.adapters.clients.process_pool import ClientProcesses
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
 from splitbrain.harness.disk.disk_fault_interface import Disks
+from splitbrain.harness.holds.tracer import Tracer
 from splitbrain.harness.net.network_fault_interface import Network, ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram, NodeRuntime
 
@@ -26,6 +27,7 @@ class ClusterBackend:
         key_prefix: Keeps the keys of this run apart from the data that the store already holds.
         starter: Starts the client processes.
         client_processes: Gives access to the adapter. `RealCluster` sets it once the client processes are running.
+        tracer: Holds threads of the nodes. `RealCluster` sets it before `set_up_infrastructure`.
         cleanup_stack: The steps that release the backend's resources, in reverse order, after all nodes have exited.
     """
 
@@ -38,6 +40,7 @@ class ClusterBackend:
     key_prefix = ""
     starter: ProcessStarter
     client_processes: ClientProcesses
+    tracer: Tracer
 
     def __init__(self, run_folder: Path) -> None:
         self.run_id = secrets.token_hex(4)

@@ -85,7 +85,8 @@ class LocalBackend(ClusterBackend):
             # and disk faults need one to intercept fsync(). But a process can have only one such listener.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
-                return ProxyNetwork(daemon_log, self._on_error)
+                # The owner of a user namespace may trace all of its processes. Here, the tracer must be an ancestor.
+                return ProxyNetwork(daemon_log, self._on_error, self.tracer.fork_daemon)
             except HostError as proxy_error:
                 message = f"{namespace_error}; nor can connections be redirected: {proxy_error}"
                 raise HostError(message) from proxy_error

@@ -49,6 +49,7 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
+from splitbrain.harness.holds.tracer import Tracer
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import (
@@ -135,6 +136,7 @@ class RealCluster:
         # The functions that stop the harness's background threads and processes. At shutdown they are called in reverse
         # order. The store's nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
+        self.tracer = backend.tracer = Tracer(backend.folder / "network.log", reports.report_error)
         first_start = first_start or FirstStart()
         try:
             backend.set_up_infrastructure(len(node_ids))
@@ -294,6 +296,7 @@ class RealCluster:
             },
             on_unexpected_exit=self._handle_unexpected_exit,
             get_program=self.build_program,
+            tracer=self.tracer,
             acknowledged_updates=lambda: self._acknowledged_updates,
             newest_update_sent_at=lambda: self._newest_update_sent_at,
             is_under_load=lambda: self.now() < self._load_until_ns,
@@ -443,9 +446,11 @@ class RealCluster:
         request = self._request_by_worker[completion.worker]
         if any(has_changed_data(request, attempt) for attempt in completion.attempts):
             self._newest_update_sent_at = max(self._newest_update_sent_at, self._sent_at_by_worker[completion.worker])
-        if is_update(request) and any(attempt.succeeded for attempt in completion.attempts):
-            self._acknowledged_updates += 1
-            self.context.waiters.notify()
+        if any(attempt.succeeded for attempt in completion.attempts):
+            self.tracer.last_success_at = time.monotonic()
+            if is_update(request):
+                self._acknowledged_updates += 1
+                self.context.waiters.notify()
         self._reports.add(completion)
 
     def _report_resource_sample(self, node: str, sample: ResourceSample) -> None:
@@ -463,7 +468,7 @@ class RealCluster:
 
     def _handle_unexpected_exit(self, node: ClusterNode) -> None:
         """Reports an exit that no fault has caused, and schedules a restart if automatic restarts are enabled."""
-        if self._closed.is_set():
+        if self._closed.is_set() or self._is_exit_due_to_tracing(node):
             return
         fields = self._describe_exit(node)
         if self._supervisor:
@@ -472,7 +477,12 @@ class RealCluster:
         self._startup.record_unexpected_exit(node.name, fields["code"])
         self._reports.add(NodeEvent(node=node.name, kind=EventKind.PROCESS_EXITED, at=self.now(), fields=fields))
 
+    def _is_exit_due_to_tracing(self, node: ClusterNode) -> bool:
+        return self.tracer.claim_exit(node.name, is_trap=node.output.has_reported_trap())
+
     def _report_allowed_exit(self, node: ClusterNode) -> None:
+        if self._is_exit_due_to_tracing(node):
+            return
         fields = {**self._describe_exit(node), "starts_again": True, "exposed_to": sorted(node.exposed_to)}
         if self._supervisor is None:
             fields["crashed"] = False  # Until the cluster is up, every exit is a failed start.
@@ -512,6 +522,7 @@ class RealCluster:
         for node in nodes:
             yield f"waiting for {node.name} to exit", node.await_exit
         yield from self.backend.teardown_steps()
+        yield "stopping the tracer", self.tracer.close
         yield "masking secrets", partial(mask_cluster_output, self.backend.folder)
 
 

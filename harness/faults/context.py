@@ -11,6 +11,7 @@ from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.disk.crash_point_coverage import CrashCoverage
 from splitbrain.harness.disk.disk_fault_interface import Disks
+from splitbrain.harness.holds.tracer import Tracer
 from splitbrain.harness.net.network_fault_interface import is_port_open
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
@@ -37,6 +38,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     # `get_program(node, build)` returns the program that a node should run. `build` selects one of several ways to
     # start the node. For example, `OTHER_BUILD` selects a second version of the store.
     get_program: Callable[[str, str], NodeProgram]
+    tracer: Tracer
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
     # This function returns when the newest successful update was sent, as a `time.monotonic()` value. Updates that

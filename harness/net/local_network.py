@@ -17,7 +17,8 @@ from typing import IO, ClassVar
 
 from splitbrain.harness.net.network_fault_interface import Network
 from splitbrain.harness.net.network_rpc_client import RemoteNetwork
-from splitbrain.harness.process.rpc_client import DaemonProcess
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
+from splitbrain.harness.process.rpc_client import DaemonForker, DaemonProcess
 from splitbrain.harness.process.rpc_server import RpcCall
 from splitbrain.harness.util.errors import HostError
 
@@ -53,12 +54,17 @@ class LocalNetwork(DaemonProcess):
     daemon_name: ClassVar[str]
     daemon_module: ClassVar[str]
 
-    def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
+    def __init__(
+        self,
+        error_log: IO[bytes],
+        on_error: Callable[[BaseException], None],
+        fork_daemon: DaemonForker = FORK_SERVER.fork_daemon,
+    ) -> None:
         """Starts the network daemon. Raises `HostError` if this machine forbids a kernel feature that it needs.
 
         `on_error` is called if the daemon exits before `close`, or cannot intercept a connection.
         """
-        super().__init__(self.daemon_name, self.daemon_module, error_log, on_error)
+        super().__init__(self.daemon_name, self.daemon_module, error_log, on_error, fork_daemon)
         network = RemoteNetwork(self.rpc)
         self.network: Network = network
         try:

@@ -131,6 +131,10 @@ class NodeOutput:
         details["cause"] = msgspec.to_builtins(min(causes, key=lambda cause: cause.source, default=None))
         return details
 
+    def has_reported_trap(self) -> bool:
+        """Returns whether Go's runtime has ended the current process because of SIGTRAP."""
+        return any("SIGTRAP: trace trap" in self._read_tail_of_current_process(name) for name in (STDERR, STDOUT))
+
     def _was_written_at_exit(self, name: str, seconds_since_exit: float) -> bool:
         return time.time() - (self._folder / name).stat().st_mtime < seconds_since_exit + LAST_LINE_SECONDS
 

@@ -14,17 +14,19 @@ Limits:
 
 from __future__ import annotations
 
+import fcntl
 import os
 import platform
 import struct
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from splitbrain.harness.process.ledger import read_process_start_time
+from splitbrain.harness.process.tree import have_all_stopped
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import SECOND
 
@@ -128,8 +130,10 @@ class ProcessClocks:
         if platform.machine() != "x86_64":
             raise HostError(f"Splitbrain cannot change clocks on {platform.machine()} processors")
         self._pid = pid
+        cleanup = ExitStack()
         try:
             self._memory_fd = os.open(f"/proc/{pid}/mem", os.O_RDWR)
+            cleanup.callback(self.close)
             vdso_start, vdso_end = _find_vdso(pid)
             vdso_image = self._read_memory(vdso_start, vdso_end - vdso_start)
             self._program_counter_by_reader = {
@@ -140,20 +144,31 @@ class ProcessClocks:
             self._pending_readings: list[PendingReading] = []
             self._patch_vdso(vdso_start, vdso_image)
             self._set_aside_readers_in_syscall()
+            cleanup.pop_all()
         except (FileNotFoundError, ProcessLookupError) as error:
             raise ClockBusyError(f"process {pid} has ended") from error
         except OSError as error:
             raise HostError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
+        finally:
+            cleanup.close()
 
     def _await_stopped_threads(self) -> dict[Path, int]:
         """Waits until SIGSTOP has paused all threads of the process, and returns their program counters.
 
         The keys of the result are the threads' folders, /proc/PID/task/TID.
+
+        A traced thread also looks stopped while it waits for the tracer of `harness/holds/`. That tracer resumes no
+        thread while /proc/PID/mem is locked, so the lock is kept until `close`.
         """
         for _ in range(MAX_STOP_POLLS):
-            program_counters = {task: _read_program_counter(task) for task in Path(f"/proc/{self._pid}/task").iterdir()}
-            if THREAD_RUNNING not in program_counters.values():
-                return program_counters
+            with suppress(BlockingIOError):
+                fcntl.flock(self._memory_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                if have_all_stopped([self._pid]):
+                    tasks = Path(f"/proc/{self._pid}/task").iterdir()
+                    program_counters = {task: _read_program_counter(task) for task in tasks}
+                    if THREAD_RUNNING not in program_counters.values():
+                        return program_counters
+                fcntl.flock(self._memory_fd, fcntl.LOCK_UN)
             time.sleep(STOP_POLL_INTERVAL_SECONDS)
         raise ClockBusyError(f"process {self._pid} has not stopped yet")
 

@@ -31,6 +31,9 @@ from splitbrain.harness.util.errors import HostError
 REPLY_TIMEOUT_SECONDS = 10.0
 EXIT_TIMEOUT_SECONDS = 5.0
 
+DaemonForker = Callable[[str, int, IO[bytes]], tuple[int, Callable[[], int | None]]]
+"""Starts a daemon as `SharedForkServer.fork_daemon` does."""
+
 
 class RpcClient:
     """Matches the calls to one daemon with their replies. Methods may be called from any thread."""
@@ -115,7 +118,14 @@ class DaemonProcess:
     The daemon exits when the socket closes, so it never outlives the harness.
     """
 
-    def __init__(self, name: str, module: str, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
+    def __init__(
+        self,
+        name: str,
+        module: str,
+        error_log: IO[bytes],
+        on_error: Callable[[BaseException], None],
+        fork_daemon: DaemonForker = FORK_SERVER.fork_daemon,
+    ) -> None:
         """Starts a daemon that runs the `main` function of `module`. `name` identifies it in error messages.
 
         `on_error` is called if the daemon exits unexpectedly, or if it reports an error that belongs to no call.
@@ -133,7 +143,7 @@ class DaemonProcess:
         self._receiver = MessageReceiver(self._socket)
         self.rpc = RpcClient(name, self.send_call)
         with daemon_socket:
-            self.pid, self._await_exit = FORK_SERVER.fork_daemon(module, daemon_socket.fileno(), error_log)
+            self.pid, self._await_exit = fork_daemon(module, daemon_socket.fileno(), error_log)
         self._reader = threading.Thread(target=self._dispatch_replies, name=module.rpartition(".")[2], daemon=True)
         self._reader.start()
 

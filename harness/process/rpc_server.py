@@ -32,6 +32,7 @@ from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding
 # program's environment variables.
 MAX_MESSAGE_BYTES = 1 << 20
 MAX_FDS_PER_CALL = 3
+MAX_WAITS_IN_A_ROW = 64
 UCRED = struct.Struct("3i")  # struct ucred holds the pid, uid and gid of an SCM_CREDENTIALS message.
 
 STATUS_REPLY_ID = 0
@@ -179,16 +180,20 @@ class ReapingRpcServer(RpcServer):
         # SIGCHLD must wake up the event loop through the socket below. Python writes to that socket only for signals
         # that have a handler, so a handler that does nothing is installed.
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        signal.set_wakeup_fd(wakeup_writer.detach())
+        signal.set_wakeup_fd(wakeup_writer.detach(), warn_on_full_buffer=False)
         self.loop.set_reader(wakeup_reader.fileno(), lambda: self._reap_children(wakeup_reader))
 
     def _reap_children(self, wakeup_reader: socket.socket) -> None:
         """Reaps all children that have exited, including adopted orphans."""
         wakeup_reader.recv(mmap.PAGESIZE)
         with suppress(ChildProcessError):
-            while True:
+            for _ in range(MAX_WAITS_IN_A_ROW):
                 pid, wait_status = os.waitpid(-1, os.WNOHANG)
                 if not pid:
                     return
-                if (reply_id := self.exit_reply_ids_by_pid.pop(pid, None)) is not None:
-                    self.send_reply(RpcReply(reply_id, os.waitstatus_to_exitcode(wait_status)))
+                self.handle_wait_status(pid, wait_status)
+            signal.raise_signal(signal.SIGCHLD)  # The rest follows after the calls and timers have had their turn.
+
+    def handle_wait_status(self, pid: int, wait_status: int) -> None:
+        if (reply_id := self.exit_reply_ids_by_pid.pop(pid, None)) is not None:
+            self.send_reply(RpcReply(reply_id, os.waitstatus_to_exitcode(wait_status)))

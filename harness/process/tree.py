@@ -73,7 +73,11 @@ def is_process_tree_stopped(root_pid: int) -> bool:
     """Returns whether a process is stopped and no thread of its descendants can run."""
     if _read_task_state(f"/proc/{root_pid}") != "T":
         return False
-    return _are_all_threads_in_states(descendant_pids(root_pid), STOPPED_OR_EXITED_STATES)
+    return have_all_stopped(descendant_pids(root_pid))
+
+
+def have_all_stopped(pids: Iterable[int]) -> bool:
+    return _are_all_threads_in_states(pids, STOPPED_OR_EXITED_STATES)
 
 
 def have_all_exited(pids: Iterable[int]) -> bool:

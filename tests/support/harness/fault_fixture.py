@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import signal
 import threading
 import time
@@ -23,6 +24,7 @@ from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.recording.decoder import decode_steps
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
 from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.holds.tracer import Tracer
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
@@ -166,8 +168,9 @@ class FaultFixture:
         partitions = PartitionTracker(node_addresses, client_addresses, dict.fromkeys(self.nodes, 1), self.network)
         partitions.find_probeable_pairs()
         topology = make_uniform_topology(self.nodes, has_leader=True, port=1)
+        tracer = Tracer(Path(os.devnull), print)
         return FaultContext(
-            self.nodes, topology, partitions, None, None, None, operator, self.died.append, _fake_program
+            self.nodes, topology, partitions, None, None, None, operator, self.died.append, _fake_program, tracer
         )
 
     def _poll_serving_nodes(self) -> None:

@@ -1,0 +1,69 @@
+"""Finds the Go server among the processes of a node, which may include shells, supervisors and health checks."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.holds.breakpoints import ExecutableId, identify_executable
+from splitbrain.harness.holds.place_cache import list_places
+from splitbrain.harness.holds.places import Place, UnsupportedProgramError
+
+
+class GoProcess(msgspec.Struct, frozen=True):
+    """A process whose executable has places."""
+
+    pid: int
+    executable_id: ExecutableId
+    places: dict[int, Place]  # by their offset in the executable
+
+
+class GoProcessFinder:
+    """Reads each executable once. Methods may be called from any thread."""
+
+    def __init__(self) -> None:
+        self._places_or_reasons: dict[ExecutableId, dict[int, Place] | str] = {}
+        self._lock = threading.Lock()
+
+    def find_server(self, pids: Collection[int]) -> GoProcess:
+        """Returns the Go process with the most sockets. Raises `UnsupportedProgramError` if there is none."""
+        reasons = []
+        for pid in sorted(pids, key=lambda pid: (_count_sockets(pid), pid), reverse=True):
+            try:
+                return self._inspect(pid)
+            except (FileNotFoundError, ProcessLookupError):
+                continue
+            except OSError as error:
+                reasons.append(f"the node's program cannot be read: {error.strerror}")
+            except UnsupportedProgramError as error:
+                reasons.append(str(error))
+        raise UnsupportedProgramError(reasons[0] if reasons else "the node is not running")
+
+    def _inspect(self, pid: int) -> GoProcess:
+        executable, executable_id = Path(f"/proc/{pid}/exe"), identify_executable(pid)
+        with self._lock:
+            found = self._places_or_reasons.get(executable_id)
+            if found is None:
+                try:
+                    found = list_places(executable)
+                except UnsupportedProgramError as error:
+                    found = f"the node runs {executable.readlink().name}, and {error}"
+                if identify_executable(pid) != executable_id:  # After an exec, these may be another program's places.
+                    raise ProcessLookupError
+                self._places_or_reasons[executable_id] = found
+        if isinstance(found, str):
+            raise UnsupportedProgramError(found)
+        return GoProcess(pid, executable_id, found)
+
+
+def _count_sockets(pid: int) -> int:
+    count = 0
+    with suppress(OSError):
+        for link in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):
+                count += link.readlink().name.startswith("socket:")
+    return count
