@@ -64,11 +64,12 @@ def steer_plan(
         targets[target.conditions] = min(target.cycle, targets.get(target.conditions, target.cycle))
     # Otherwise a short night could pass, merely because all its runs avoid a failure that nobody has marked.
     keeps_all = opens_night and _has_unmarked_failure(history, known)
+    due = [each for each, cycle in targets.items() if keeps_all or _has_turn(cycle, plan) or _is_overdue(history, each)]
+    # In the turn of kills, a run cannot do without restarts.
+    implied = {wider for conditions in due for each in conditions for wider in each.list_implied()[1:]}
     kept: list[Condition] = []
-    for conditions, cycle in targets.items():
-        block, position = divmod(plan.seed, CYCLE_RUNS)
-        is_its_turn = position == Random(f"avoidance/{cycle}/{block}").randrange(CYCLE_RUNS)  # noqa: S311
-        if keeps_all or is_its_turn or _is_overdue(history, conditions) or not _can_avoid_all(plan, varied, conditions):
+    for conditions in targets:
+        if conditions in due or implied.intersection(conditions) or not _can_avoid_all(plan, varied, conditions):
             kept += conditions
             continue
         plan = _avoid(plan, conditions)
@@ -101,6 +102,11 @@ def _list_recent_runs(history: SearchHistory) -> list[Observation]:
 def _has_unmarked_failure(history: SearchHistory, known: Sequence[Failure]) -> bool:
     failures = (each.failure for run in _list_recent_runs(history) for each in run.sightings if not each.is_symptom)
     return any(all(match_failure(mark, seen) is not Match.SAME for mark in known) for seen in failures)
+
+
+def _has_turn(cycle: str, plan: Plan) -> bool:
+    block, position = divmod(plan.seed, CYCLE_RUNS)
+    return position == Random(f"avoidance/{cycle}/{block}").randrange(CYCLE_RUNS)  # noqa: S311
 
 
 def _is_overdue(history: SearchHistory, conditions: Sequence[Condition]) -> bool:
@@ -154,8 +160,7 @@ def _choose_targets(learned: LearnedFailure, can_avoid: Callable[[Condition], bo
     options += [each for each in learned.alternatives if all(map(can_avoid, each.conditions))]
     if promising := [(conditions, each) for conditions, each in options if each.is_suspect or each.chance < 1]:
         conditions, best = min(promising, key=lambda option: (option[1].chance, -option[1].suspected))
-        is_settled = len(conditions) > 1 and best.is_significant
-        return [_Target(conditions, "" if is_settled else best.condition.name)]
+        return [_Target(conditions, best.condition.name)]
     requests = [support.condition for support in candidates if support.condition.kind == ConditionKind.REQUEST]
     if any(each.condition.name == ANY_FAULT and each.is_suspect for each in (*evidence.needed, *evidence.undecided)):
         requests = []  # It follows faults of several types. Halving the requests would only thin out the search.

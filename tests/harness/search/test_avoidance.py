@@ -167,3 +167,10 @@ def test_the_first_run_of_a_night_avoids_a_failure_only_if_it_is_marked():
     for known, expected in (((), 0), (bugs, 2)):
         plans = [steer_plan(replace(PLAN, seed=seed), history, known, {}, opens_night=True) for seed in range(3)]
         assert sum(bool(plan.avoided) for plan in plans) == expected
+
+
+def test_a_condition_keeps_its_turn_although_another_failure_has_a_wider_target():
+    suspects = {LOSS: KILL, "stale-read": ConditionSet(faults=("restart",))}
+    sightings = tuple(Sighting(Failure(name, each), each) for name, each in suspects.items())
+    history = SearchHistory(observations=[Observation(run, KILL, sightings) for run in "ab"])
+    assert sum(not steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided for seed in range(12)) == 4
