@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 from splitbrain.harness.analysis.corrupted_nodes import list_damage_that_nodes_ran_with
 from splitbrain.harness.analysis.recovery import find_slow_recoveries
 from splitbrain.harness.analysis.run_log import find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.examination import examine_disagreements
 from splitbrain.harness.driver.fault_injection import record_fault_phase_change
@@ -21,22 +19,18 @@ from splitbrain.harness.driver.final_reads import (
     run_final_reads,
     send_to_every_node,
 )
-from splitbrain.harness.driver.frozen_reads import REGISTER_MODELS
-from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, RECOVERY_PROBE_KEY, LoopState, ReadId
-from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
+from splitbrain.harness.driver.loop_state import LoopState, ReadId
 from splitbrain.harness.driver.polling import wait_before_retry
 from splitbrain.harness.driver.recovery import heal_all_faults
+from splitbrain.harness.driver.restart_probes import RestartProbes, can_probe
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.follow_ups import has_lasting_state
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.load import Invocation
 
-# A correct leader may refuse reads, and a replica may lag, until the next update. So one is sent this often.
-PROBE_INTERVAL_NS = 3 * SECOND
 # The store's revision, in a result. It rises with every probe, and as the last leases expire.
 REVISION = re.compile(r"\('revision', \d+\)")
 NO_PROBE = (
@@ -91,9 +85,11 @@ def _restart_and_read(loop: LoopState, fault: Fault, reads: list[Op], final_resu
     stale = [op for op in reads if may_return_stale_state(op, loop.plan.promises)]
     fresh = [op for op in reads if not may_return_stale_state(op, loop.plan.promises)]
     unsettled = [] if loop.unhealed_nodes else _await_earlier_results(loop, [*stale, *fresh[:1]], final_results)
-    if unsettled and not any(_generate_probes(loop)):
+    if unsettled and not can_probe(loop.plan, unsettled):
         loop.log.findings.append(Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, evidence=NO_PROBE))
-        fresh = unsettled = []
+        if fresh and fresh[0] in unsettled:
+            fresh = []
+        unsettled = []
     loop.served_final_reads.clear()
     loop.convergence_results = {}
     if due := [*fresh, *(op for op in unsettled if op not in fresh[:1])]:
@@ -110,11 +106,13 @@ def _await_earlier_results(loop: LoopState, reads: list[Op], earlier: Results) -
         read = ReadId.from_op(op)
         if any((read, node) not in loop.served_convergence_reads for node in loop.nodes_expected_to_serve()):
             return False
-        is_unchanged = _select_data(results, op) == _select_data(earlier, op)
+        # A probe could make up for what a counter has lost.
+        is_unchanged = _select_data(results, op) == _select_data(earlier, op) and not probes.has_touched(op)
         return is_unchanged or not may_return_stale_state(op, loop.plan.promises)
 
     deadline_ns = loop.new_recovery_deadline()
-    probes, probed_ns = _generate_probes(loop), loop.cluster.now()
+    overtime_end_ns = loop.cluster.now() + loop.log.longest_wait_ns
+    probes, has_updated = RestartProbes(loop), False
     while reads and loop.can_wait_until(deadline_ns):
         results = loop.convergence_results = {}
         loop.served_convergence_reads.clear()
@@ -122,25 +120,16 @@ def _await_earlier_results(loop: LoopState, reads: list[Op], earlier: Results) -
         send_to_every_node(loop, reads, deadline_ns)
         loop.is_final_phase = True
         reads = [op for op in reads if not is_settled(op)]
-        is_probe_due = loop.cluster.now() - probed_ns >= PROBE_INTERVAL_NS * loop.log.time_scale
-        if reads and is_probe_due and loop.idle_workers and (probe := next(probes, None)):
-            probed_ns = loop.cluster.now()
-            invoke_operation(
-                loop, Invocation(probe, ANY_IDLE_WORKER, loop.plan.operation_timeout_ms, FINAL_ATTEMPT_TIMEOUT_MS)
-            )
+        is_stale = any(_select_data(results, op) for op in reads if may_return_stale_state(op, loop.plan.promises))
+        if is_stale and not has_updated and can_probe(loop.plan, reads):
+            # The time to catch up counts from the first update. Until then, the store may only be slow to recover.
+            has_updated = probes.has_succeeded
+            deadline_ns = min(loop.new_recovery_deadline(), NEVER_NS if has_updated else overtime_end_ns)
         if reads:
+            probes.send_if_due(reads)
             wait_before_retry(loop, deadline_ns)
     return reads
 
 
 def _select_data(results: Results, read: Op) -> set[str]:
     return {REVISION.sub("", result) for result in results.get(ReadId.from_op(read), ())}
-
-
-def _generate_probes(loop: LoopState) -> Iterator[Op]:
-    """Yields updates of a key that no final read covers, if some workload can have one."""
-    for name in loop.plan.workloads:
-        workload = WORKLOADS[name]
-        if workload.model in {*REGISTER_MODELS, "append"} and not workload.key and not workload_source_file(name):
-            for number in itertools.count(1):
-                yield Op(name, workload.update, RECOVERY_PROBE_KEY, workload.value(number))

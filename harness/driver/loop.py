@@ -14,7 +14,7 @@ are:
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `examination.py` | the final reads after a violation |
 | `final_phases.py` | what workloads do before and after the final reads |
-| `final_restart.py` | restarting all nodes after the final reads, and reading again |
+| `final_restart.py` | restarting all nodes after the final reads, and reading again (`restart_probes.py`) |
 | `polling.py` | waiting for the cluster, and dispatching its reports |
 | `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |

@@ -156,3 +156,36 @@ def test_earlier_loss_is_not_waited_for_again_but_a_new_lag_is(lag_seconds: int)
     assert "healed" in log.steps_by_phase("final-restart")
     assert lag_seconds <= (log.history[-1]["t"] - log.last_heal_ns) / SECOND < 2 * lag_seconds + 1
     assert "lost-update" in list_violations(log)
+
+
+@pytest.mark.parametrize("workload", ["g-counter", "g-set", "set"])
+def test_loss_is_told_from_a_wait_for_an_update_without_a_register(workload: str) -> None:
+    updated_at = []
+
+    def lag_until_update(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        assert request.key == workload
+        if request.f in {"add", "increase"}:
+            updated_at.append(seconds)
+        elif seconds >= 0 and not 0 <= updated_at[-1] < seconds - 3.5:
+            return correct_response(request, {})
+        return correct_response(request, state)
+
+    plan = replace(STALE_PLAN, workloads=(workload,))
+    assert analyze_run(run_store(be_empty_for(math.inf), plan)).outcome == "violation"
+    assert analyze_run(run_store(lag_until_update, plan)).outcome == "pass"
+
+
+def test_probe_does_not_make_up_for_a_lost_amount() -> None:
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        is_short = seconds >= 0 and request.f == "total"
+        return correct_response(request, {request.key: state[request.key] - 1} if is_short else state)
+
+    assert list_violations(run_store(respond, replace(PLAN, workloads=("g-counter",))))
+
+
+def test_stale_store_that_is_slow_to_accept_updates_has_lost_nothing() -> None:
+    def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
+        is_refused = request.f == "append" and 0 <= seconds < 8
+        return refuse(request) if is_refused else be_empty_for(10)(request, state, seconds)
+
+    assert analyze_run(run_store(respond, STALE_PLAN)).outcome == "inconclusive"

@@ -145,9 +145,9 @@ def correct_response(request: OperationRequest, state: dict[str, Any]) -> Operat
     """Returns the response of a correct store, from the request's preferred node."""
     node = request.preferred_node or "n1"
     match request.f:
-        case "read" | "elements" if request.key not in state:
+        case "read" | "elements" | "members" if request.key not in state:
             return OperationAttempt(node, 200, body={"value": None})
-        case "read" | "elements":
+        case "read" | "elements" | "members":
             return OperationAttempt(node, 200, body={"value": state[request.key]})
         case "cas" if state.get(request.key) != request.value[0]:
             return OperationAttempt(node, 409, "cas-mismatch", definite=True, body={"actual": state.get(request.key)})
@@ -159,6 +159,6 @@ def correct_response(request: OperationRequest, state: dict[str, Any]) -> Operat
             state[request.key] = state.get(request.key, 0) + request.value
         case "write":
             state[request.key] = request.value
-        case "append":
+        case "append" | "add":
             state[request.key] = [*state.get(request.key, []), request.value]
     return OperationAttempt(node, 200, body={"index": 1})
