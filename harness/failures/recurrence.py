@@ -39,6 +39,7 @@ from splitbrain.harness.failures.suspect_faults import rank_suspect_episodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.crashes.records import CrashParameters
+from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.incident import Symptom, find_incident
@@ -47,6 +48,7 @@ from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
+from splitbrain.harness.search.allowed_faults import excluded_fault_types
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
@@ -83,7 +85,9 @@ class Recurrence(NamedTuple):
 def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]:
     """Yields endless series of scenarios. The main suspect is usually right, so it gets two attempts in each."""
     usual = focus_load_on_incident(scenario, run)
-    suspects = _promote_crashed_nodes(rank_suspect_episodes(usual, run), run)
+    suspects = rank_suspect_episodes(usual, run)
+    if PAUSE.name not in excluded_fault_types(usual.plan):  # A crash promotes its node by pausing others.
+        suspects = _promote_crashed_nodes(suspects, run)
     # An external cluster gets nothing that the user did not ask for.
     is_own_cluster = scenario.plan.cluster in CLUSTER_OPENERS
     heavy = intensify_load(usual) if is_own_cluster else usual

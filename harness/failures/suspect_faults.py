@@ -19,7 +19,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes.records import is_first_start_crash
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
-from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.faults.step import FINAL_RESTART_ID, FaultStep
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, find_incident
@@ -74,6 +74,8 @@ def _keep_one_round(suspects: Sequence[Fault]) -> list[Fault]:
 
 def _is_same_episode(first: Fault, second: Fault) -> bool:
     if first is second or _is_follow_up_of(first, second) or _is_follow_up_of(second, first):
+        return True
+    if second.id == FINAL_RESTART_ID:  # Whatever did the damage, it showed only after this restart.
         return True
     if is_scripted_fault(first) or is_scripted_fault(second):
         return False

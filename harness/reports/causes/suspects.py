@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import PurePath
 
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
-from splitbrain.harness.faults.step import RECORDING_DELAY_NS, Effect, FaultStep
+from splitbrain.harness.faults.step import FINAL_RESTART_ID, RECORDING_DELAY_NS, Effect, FaultStep
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import (
@@ -131,7 +131,7 @@ class Suspects:
         return [step for step in earlier if step.effect in CLUSTER_WIDE or self._list_disrupted(step) & self._victims]
 
     def list_companions(self, first: FaultStep) -> list[FaultStep]:
-        """Returns the rest of the story: what `first` exposed, what came with it, and direct hits since."""
+        """Returns the rest of the story: the final restart, what `first` exposed or came with, and direct hits."""
         window = self.window
         period = (first.start_ns - RECOVERY_NS, window.end_ns if first.end_ns is None else first.end_ns)
         # A node whose restart set the stage, such as a voter, need not be involved in any other way.
@@ -144,7 +144,8 @@ class Suspects:
                 direct.append(step)
             elif reach < Reach.BYSTANDER and step.overlaps(*period) and step.overlaps(window.start_ns, window.end_ns):
                 others.append(step)
-        steps = [first, *self._list_exposed(first), *stage, *direct, *others]
+        final_restart = [step for step in self._steps if step.fault_id == FINAL_RESTART_ID][:1]
+        steps = [first, *final_restart, *self._list_exposed(first), *stage, *direct, *others]
         return [step for index, step in enumerate(steps) if step not in steps[:index]][1:]
 
     def _list_exposed(self, restart: FaultStep) -> list[FaultStep]:

@@ -105,6 +105,13 @@ def test_episode_that_hit_the_failed_node_ranks_before_a_later_one(episodes):
     assert list(map(list_ids, episodes)) == [["kill-2", "pause-1"], ["pause-2"], ["kill-1"]]
 
 
+@pytest.mark.parametrize("start_s, expected", [(21, ["kill-2", "final-restart"]), (23, ["kill-2"])])
+def test_final_restart_before_the_violation_is_repeated_with_the_main_suspect(tmp_path, start_s, expected):
+    faults = (FAULTS[2], replace(make_fault("kill-9", start_s, start_s + 1, "n1"), id="final-restart"))
+    (episode,) = rank_suspect_episodes(replace(SCENARIO, faults=faults), read_run(write_run(tmp_path / "run", faults)))
+    assert list_ids(episode) == expected
+
+
 def test_rounds_keep_order_and_overlap_but_not_long_gaps(episodes):
     scenario = unroll_rounds(build_repeating_scenario(SCENARIO, episodes[:2], 20))
     times = [(fault.at / SECOND, fault.until / SECOND) for fault in scenario.faults]
@@ -276,6 +283,7 @@ def test_crashed_node_is_made_the_leader_if_data_was_wrong(failed_run, monkeypat
     monkeypatch.setattr(recurrence, "rank_suspect_episodes", lambda *_: [(crash,)])
     monkeypatch.setattr(recurrence, "find_incident", lambda _: Incident(Symptom.WRONG_STATE, 0, 0, "n1"))
     assert plan_first_series(failed_run)[0].faults[0].parameters["promote"] != spares_majority
+    assert not plan_first_series(failed_run, faults=("chaos", "-pause"))[0].faults[0].parameters["promote"]
 
 
 @pytest.mark.parametrize("faults, is_before", [(FAULTS[-1:], True), (FAULTS[-2:], False)])
