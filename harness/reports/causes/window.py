@@ -12,7 +12,7 @@ It opens when all was last known to be well, and closes when the violation first
 | replicas differ | with the run | all of it |
 
 The focus is where the damage was most probably done. A wrong value can stay hidden for long, but a lag or a crash
-shows at once.
+shows at once. The final restart needs a cluster that serves and agrees, so it becomes the focus of the last two rows.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
-from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.faults.step import FINAL_RESTART_ID, FaultStep
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
@@ -45,8 +45,11 @@ class Window(NamedTuple):
 
 def find_window(run: RunFiles, incident: Incident, steps: Sequence[FaultStep]) -> Window:
     end_ns = incident.end_ns
+    restart_ns = next((step.start_ns for step in steps[-1:] if step.fault_id == FINAL_RESTART_ID), 0)
     if incident.finding and incident.finding.check == Check.REPLICAS:
-        return Window(0, end_ns, (0, end_ns))
+        return Window(0, end_ns, (restart_ns, end_ns))
+    if incident.symptom is Symptom.NO_PROGRESS and incident.start_ns < restart_ns <= end_ns:
+        return Window(incident.start_ns, end_ns, (restart_ns, restart_ns))
     if incident.symptom is Symptom.NODE_FAILURE:
         return Window(_find_last_work_ns(run, incident, steps), end_ns, (end_ns, end_ns))
     end_ns = _find_onset_ns(run, incident)

@@ -374,6 +374,22 @@ def test_restart_exposes_the_data_loss_of_the_previous_one(load, fault_id, betwe
     assert [told.start_ns / SECOND for told in story.told_steps] == expected
 
 
+@pytest.mark.parametrize("check", ["replicas", "liveness"])
+def test_failure_that_would_have_prevented_the_final_restart_leads_with_it(load, check):
+    restart = node_fault("kill", ["n1", "n2", "n3"], 20, 20.2)
+    restart.id = FINAL_RESTART_ID
+    run = load([(3.0, 3.01, "write", 1, 1, "n2"), (30.0, None, "read", None, None, "n2")], kill("n2", 3.5), restart)
+    run.metadata["findings"] = [{"outcome": "violation", "check": check, "at_ns": 22 * SECOND}]
+    assert tell_story(run).told_steps[0].fault_id == FINAL_RESTART_ID
+
+
+def test_final_restart_is_told_however_many_faults_came_closer_to_the_update(load):
+    restart = kill("n2", 8)
+    restart.id = FINAL_RESTART_ID
+    story = tell_story(load(LOST_WRITE, *(kill("n2", 2.1 + number / 2) for number in range(8)), restart))
+    assert story.told_steps[1].fault_id == FINAL_RESTART_ID
+
+
 def test_torn_file_is_named_as_such(load):
     cut = node_fault("power", ["n2"], 3, 4, lost={"n2": {"paths": ["wal", "db"], "torn_paths": ["wal"]}})
     assert "`wal` (torn) and `db` lost unsynced data" in tell_story(load(LOST_WRITE, cut)).lines[0]
