@@ -100,8 +100,8 @@ class Nemesis:
             return
         targets = self._resolve_fault_targets(lifecycle, leaders, fault_type.real.can_target)
         lifecycle.report_phase(FaultPhase.REQUESTED)
-        if fault_type.targets_nodes and fault.targets == ("followers",) and not targets.nodes:
-            lifecycle.report_phase(FaultPhase.NOT_REACHED, reason="no follower was up")
+        if targets is None:
+            lifecycle.report_phase(FaultPhase.NOT_REACHED, reason="none of its targets was up")
             return
         context = self._context
         if role := fault.parameters.get(ROLE_PARAMETER):
@@ -118,8 +118,11 @@ class Nemesis:
 
     def _resolve_fault_targets(
         self, lifecycle: FaultLifecycle, leaders: LeaderHistory, can_target: Callable[[ClusterNode], bool] | None
-    ) -> FaultTargets:
-        """Turns targets such as "leader" into actual nodes and links. Also stores them in `lifecycle.resolved`."""
+    ) -> FaultTargets | None:
+        """Turns targets such as "leader" into actual nodes and links. Also stores them in `lifecycle.resolved`.
+
+        Returns None if they match no node, as "followers" does while only the leader is up.
+        """
         fault, nodes = lifecycle.fault, self._context.nodes
         is_available = can_target or (lambda node: node.is_serving)
         role = fault.parameters.get(ROLE_PARAMETER)
@@ -144,6 +147,8 @@ class Nemesis:
                 candidates = available_nodes or ordered_nodes
             target_nodes = resolve_targets(fault, leader, candidates)
             lifecycle.resolved["nodes"] = list(target_nodes)
+            if fault.targets and not target_nodes:
+                return None
         if edges:
             lifecycle.resolved["edges"] = edges
         return FaultTargets(target_nodes, tuple(edges))

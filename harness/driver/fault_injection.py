@@ -27,7 +27,7 @@ from splitbrain.harness.faults.scheduling.triggers import (
     SchedulerAction,
     StartFault,
 )
-from splitbrain.harness.search.follow_ups import is_follow_up
+from splitbrain.harness.search.follow_ups import is_inserted
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.load import Load
 from splitbrain.workloads.timed_load import TimedLoad
@@ -79,7 +79,7 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
     elif (loop.inspector or loop.follow_ups) and (due := scheduler.timed_faults_due_by(now_ns)):
         if not loop.unrecovered_faults:
             _finish_episode(loop, due, now_ns)
-        elif any(is_follow_up(loop.log.fault_by_id(fault_id)) for fault_id in loop.unrecovered_faults):
+        elif any(is_inserted(loop.log.fault_by_id(fault_id)) for fault_id in loop.unrecovered_faults):
             _postpone_faults(loop, now_ns, INSPECTION_RETRY_NS)
 
 

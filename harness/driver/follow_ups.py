@@ -12,7 +12,7 @@ from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Fault, RareEffect
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.search.follow_ups import build_follow_up, is_follow_up, list_restartable_roles
+from splitbrain.harness.search.follow_ups import build_follow_up, is_inserted, list_restartable_roles
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 MIN_SYNCS = 3
@@ -27,6 +27,10 @@ class _Pending(NamedTuple):
     effect: RareEffect
     sync_count: int
     deadline_ns: int
+
+
+def find_last_recovered_fault_id(log: RunLog) -> str:
+    return next((step.fault for step in reversed(log.fault_steps) if step.phase == FaultPhase.HEAL_CONFIRMED), "")
 
 
 class FollowUps:
@@ -46,11 +50,10 @@ class FollowUps:
 
     def take_due_kill(self, now_ns: int) -> Fault | None:
         """Call this between episodes. While `is_waiting`, the next episode has to wait too."""
-        steps = reversed(self._log.fault_steps)
-        fault_id = next((step.fault for step in steps if step.phase == FaultPhase.HEAL_CONFIRMED), "")
+        fault_id = find_last_recovered_fault_id(self._log)
         if self._restartable and fault_id != self._last_fault_id:
             self._last_fault_id, effects = fault_id, self._take_effects()
-            if fault_id and not is_follow_up(self._log.fault_by_id(fault_id)):
+            if fault_id and not is_inserted(self._log.fault_by_id(fault_id)):
                 self._pending = self._pending or self._choose(effects, now_ns)
         pending = self._pending
         if pending is None or (now_ns < pending.deadline_ns and self._count_syncs(pending.node) < pending.sync_count):

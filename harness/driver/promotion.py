@@ -7,16 +7,15 @@ missed so many updates that it may have needed a snapshot.
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.driver.follow_ups import find_last_recovered_fault_id
 from splitbrain.harness.driver.inspection import InspectedNode, Inspector
-from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
-from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters
-from splitbrain.harness.search.allowed_faults import excluded_fault_types
+from splitbrain.harness.search.allowed_faults import excluded_fault_types, list_avoided_fault_types
+from splitbrain.harness.search.follow_ups import FOLLOWS_PARAMETER, aim_at_role
 from splitbrain.harness.util.units import SECOND
 
 MIN_MISSED_UPDATES = 100
@@ -30,24 +29,22 @@ def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | No
         return None
     earlier = [log.steps_by_phase(fault.id).values() for fault in log.schedule if fault.kind == PROMOTION.name]
     spent_ns = sum(max(step.at for step in steps) - min(step.at for step in steps) for steps in earlier if steps)
-    names = {f"{COMPOUND.name}:{PROMOTION.name}", *PROMOTION.fault_types}
-    if spent_ns > MAX_TIME_SHARE * now_ns or names & excluded_fault_types(log.plan):
+    if spent_ns > MAX_TIME_SHARE * now_ns:
         return None
-    candidates = filter(_needs_promotion, inspector.nodes.values())
-    node = max(candidates, key=lambda node: (node.has_crashed_at_point, node.missed_updates), default=None)
-    if node is None or not (model := _find_similar_fault(log, node.name)):
+    candidates = [node for node in inspector.nodes.values() if _needs_promotion(node) and _can_promote(log, node.name)]
+    if not candidates:
         return None
+    node = max(candidates, key=lambda node: (node.has_crashed_at_point, node.missed_updates))
     node.missed_updates, node.has_crashed_at_point = 0, False  # It gets one try.
-    model = copy_fault_without_parameters(model, VARIANT_PARAMETER)
-    order = tuple(dict.fromkeys((node.name, *model.parameters["order"])))
-    return replace(
-        model,
-        id=f"{PROMOTION.name}-{len(earlier) + 1}",
-        kind=PROMOTION.name,
-        parameters={**model.parameters, "order": order},
-        at=now_ns,
-        until=min(now_ns + round(DURATION_NS * log.plan.time_scale), log.faults_end_ns),
-    )
+    parameters = {
+        **aim_at_role(log.plan.topology.role_of(node.name), node.name),
+        FOLLOWS_PARAMETER: find_last_recovered_fault_id(log),
+        "seed": 0,
+        "failover_seconds": max(fault.parameters.get("failover_seconds", 0) for fault in log.schedule),
+    }
+    fault_id = f"{PROMOTION.name}-{len(earlier) + 1}"
+    until_ns = min(now_ns + round(DURATION_NS * log.plan.time_scale), log.faults_end_ns)
+    return Fault(fault_id, COMPOUND.name, PROMOTION.name, ("all",), parameters, now_ns, until_ns)
 
 
 def _needs_promotion(node: InspectedNode) -> bool:
@@ -55,11 +52,10 @@ def _needs_promotion(node: InspectedNode) -> bool:
     return is_at_risk and bool(node.unsent) and not node.is_serving
 
 
-def _find_similar_fault(log: RunLog, node: str) -> Fault | None:
-    """Returns a planned fault which shows that promoting the node is neither avoided nor impossible."""
-    for fault in log.schedule:
-        if FAULT_TYPES[fault.family] is COMPOUND and PROMOTION.fault_types <= COMPOUND_FAULTS[fault.kind].fault_types:
-            role = log.role_of_fault(fault)
-            if role.has_leader and node in role.nodes:
-                return fault
-    return None
+def _can_promote(log: RunLog, node: str) -> bool:
+    plan, role = log.plan, log.plan.topology.role_of(node)
+    excluded = excluded_fault_types(plan, (*log.unsupported_fault_types, *list_avoided_fault_types(plan)))
+    names = {COMPOUND.name, f"{COMPOUND.name}:{PROMOTION.name}"}
+    if CHAOS not in plan.faults or names & excluded or role.limits_outages:
+        return False
+    return PROMOTION.is_possible(excluded, node_count=len(role.nodes), has_leader=role.has_leader)

@@ -30,12 +30,14 @@ from splitbrain.harness.topology import RoleLayout
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import FinalPhase
 
-FOLLOWS_PARAMETER = "follows"  # the id of the fault after which the rare effect was seen
+# Marks a follow-up or promotion that a search has inserted. It holds the id of the fault before it.
+FOLLOWS_PARAMETER = "follows"
 # Less than most records, since a compound fault relies on the loss of all that were not synced.
 MAX_TORN_BYTES = 32
 
 
-def is_follow_up(fault: Fault) -> bool:
+def is_inserted(fault: Fault) -> bool:
+    """Returns whether the fault only serves to expose the damage of earlier ones."""
     return FOLLOWS_PARAMETER in fault.parameters or is_final_restart(fault)
 
 
@@ -64,7 +66,7 @@ def prepare_follow_ups(
     roles = [role for role in list_restartable_roles(plan, "all", unavailable_types) if not role.limits_outages]
     if schedule and roles and any(map(has_lasting_state, plan.workloads)):
         # Chaos never kills two roles at once, since one may need the other to start.
-        parameters = _aim_at_role(rng.choice(roles))
+        parameters = aim_at_role(rng.choice(roles))
         times = Trigger(FINAL_READS_EVENT), Trigger(OWN_START_EVENT)
         schedule.append(Fault(FINAL_RESTART_ID, KILL.name, KILL.name, ("all",), parameters, *times))
     return tuple(schedule)
@@ -72,11 +74,11 @@ def prepare_follow_ups(
 
 def build_follow_up(plan: Plan, node: str, earlier_id: str, effect: str, now_ns: int) -> Fault:
     """The target is `one`, so that it changes with the earlier fault's in the rounds of `replay` and `shrink`."""
-    parameters = {**_aim_at_role(plan.topology.role_of(node), node), FOLLOWS_PARAMETER: earlier_id, "effect": effect}
+    parameters = {**aim_at_role(plan.topology.role_of(node), node), FOLLOWS_PARAMETER: earlier_id, "effect": effect}
     return Fault(earlier_id + FOLLOW_UP_SUFFIX, KILL.name, KILL.name, ("one",), parameters, now_ns, now_ns + 1)
 
 
-def _aim_at_role(role: RoleLayout, first_node: str = "") -> dict[str, Any]:
+def aim_at_role(role: RoleLayout, first_node: str = "") -> dict[str, Any]:
     parameters: dict[str, Any] = {"order": tuple(sorted(role.nodes, key=lambda node: node != first_node))}
     if role.name:
         parameters[ROLE_PARAMETER] = role.name

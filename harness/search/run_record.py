@@ -15,14 +15,13 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
 from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
 from splitbrain.harness.faults.crashes.records import Crash, parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.storage.records import DamageParameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
-from splitbrain.harness.search.follow_ups import is_follow_up
+from splitbrain.harness.search.follow_ups import is_inserted
 from splitbrain.harness.search.history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.request_coverage import count_request_tries, list_suspect_requests
 from splitbrain.harness.util.units import SECOND
@@ -138,9 +137,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         steps = [step for step in log.fault_steps if step.fault == fault.id]
         time_ns_by_phase = {step.phase: step.at for step in steps}
         start_ns = time_ns_by_phase.get(FaultPhase.REQUESTED)
-        # Follow-ups and unplanned promotions must not use up the time of the kills and the compound faults.
-        is_promotion = fault.kind == PROMOTION.name and not fault.id.startswith(fault.family)
-        if start_ns is None or is_follow_up(fault) or is_promotion:
+        # Inserted faults must not use up the time of the kills and the compound faults.
+        if start_ns is None or is_inserted(fault):
             continue
         if time_ns_by_phase.keys() & FINAL_PHASES:
             duration_ns = max(time_ns_by_phase.values()) - start_ns

@@ -10,6 +10,7 @@ from splitbrain.harness.driver.changed_keys import ChangedKeys
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import build_replay_scenario, generate_scenario
+from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
@@ -54,10 +55,11 @@ class PausedNodeCluster(FakeCluster):
             self._schedule_report(0, FaultProgress(fault, phase, self.now(), {"nodes": ["n3"]}))
 
 
-def make_scenario(next_kind="handover"):
+def make_scenario():
     start_ns = PAUSE.until + MILLISECOND
-    fault = Fault("compound-1", "compound", next_kind, ("all",), {"order": NODES, "seed": 1}, start_ns, 4 * SECOND)
-    return generate_scenario(replace(PLAN, scheduled_faults=(PAUSE, fault)))
+    fault = Fault("compound-1", "compound", "handover", ("all",), {"order": NODES, "seed": 1}, start_ns, 4 * SECOND)
+    scenario = generate_scenario(replace(PLAN, scheduled_faults=(PAUSE, fault)))
+    return replace(scenario, plan=replace(PLAN, faults=("chaos",)))
 
 
 def run(scenario, *, followers_serve=True, is_search=True):
@@ -112,7 +114,8 @@ def test_a_written_and_a_deleted_key_stay_cold():
 def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_reads():
     scenario = make_scenario()
     log, _ = run(scenario, followers_serve=False)
-    saved = build_replay_scenario(scenario, log, None)
+    saved = validate_scenario(build_replay_scenario(scenario, log, None), "it")
+    assert saved.faults[1].parameters["follows"] == PAUSE.id
     updates = tuple(op for op in saved.operations if op.f != "read" or op.key == "k19")
     replayed, _ = run(replace(saved, operations=updates), followers_serve=False, is_search=False)
     for each in (log, replayed):
@@ -121,19 +124,20 @@ def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_rea
 
 
 @pytest.mark.parametrize(
-    "next_kind, faults, is_search",
+    "changes, is_search",
     [
-        ("all-disks-fail", (), True),
-        ("handover", (), False),
-        ("handover", ("-compound:promotion",), True),
-        ("stopped-clock", ("-partition", "compound:stopped-clock"), True),
+        ({}, False),
+        ({"faults": ("pause",)}, True),
+        ({"faults": ("chaos", "-compound:promotion")}, True),
+        ({"faults": ("chaos", "-partition")}, True),
+        ({"avoided": (("faults", "partition"),)}, True),
     ],
 )
-def test_no_promotion_if_it_is_excluded_or_outside_a_search(next_kind, faults, is_search):
-    scenario = make_scenario(next_kind)
-    scenario = replace(scenario, plan=replace(scenario.plan, faults=("chaos", *faults)))
+def test_no_promotion_if_it_is_excluded_or_outside_a_search(changes, is_search):
+    scenario = make_scenario()
+    scenario = replace(scenario, plan=replace(scenario.plan, **changes))
     _, starts_ns = run(scenario, followers_serve=False, is_search=is_search)
-    assert list(starts_ns) == ["pause", next_kind]
+    assert list(starts_ns) == ["pause", "handover"]
 
 
 def test_a_range_delete_leads_to_reads_of_the_keys_written_before():
