@@ -81,7 +81,7 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     if log.unsupported_fault_types:
-        yield f"not tested: {join_with_and(log.unsupported_fault_types)} faults, which do not work here"
+        yield f"not tested: {join_with_and(list(log.unsupported_fault_types))} faults, which do not work here"
     if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
         yield f"not tested, to get past earlier failures: {avoided.describe()}"
     if not log.plan.scheduled_faults:

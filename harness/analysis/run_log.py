@@ -36,6 +36,7 @@ from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
+from splitbrain.harness.holds.place_coverage import PlaceCounts
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.topology import RoleLayout
@@ -100,8 +101,8 @@ class RunLog(msgspec.Struct):
     # `splitbrain shrink` does.
     planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # The fault types that must each occur at least once for the run to pass.
-    # The fault types that `--faults chaos` has left out, because they do not work on this machine.
-    unsupported_fault_types: tuple[str, ...] = ()
+    # The fault types that `--faults chaos` has left out, and why each does not work here.
+    unsupported_fault_types: dict[str, str] = {}
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
 
     # The following fields record the operations.
@@ -127,6 +128,8 @@ class RunLog(msgspec.Struct):
     # The store's file system calls at which a `crash` fault can kill a node. The list may include calls that were
     # discovered in earlier runs.
     crash_points: list[PointSummary] = []
+    earlier_places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)  # from the search history
+    places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
     # The following fields record what happened to the nodes.
     elections: list[tuple[int, str, int]] = []  # Each election is stored as (time, node, term).
@@ -276,7 +279,7 @@ class RunLog(msgspec.Struct):
 
     # --- Changes to the schedule ---
 
-    def replace_schedule(self, faults: Iterable[Fault], unsupported_types: tuple[str, ...]) -> None:
+    def replace_schedule(self, faults: Iterable[Fault], unsupported_types: dict[str, str]) -> None:
         """Schedules those of `faults` that work on this machine, and requires only their types for a pass."""
         self.unsupported_fault_types = unsupported_types
         self.schedule = tuple(fault for fault in faults if fault.family not in unsupported_types)

@@ -92,6 +92,8 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
         failed_points=[point for coverage in coverages for point in coverage.failed_points],
         on_request=[kind for kind in on_request if kind not in allowed_names],
         avoided=dict(avoided),
+        places=max((coverage.places for coverage in coverages if coverage.places), default=None),
+        unsupported={name: reason for coverage in coverages for name, reason in coverage.unsupported.items()},
         damaged_files=dict(damaged_files),
         requests=_combine_kind_counts([kind for coverage in coverages for kind in coverage.requests]),
     )

@@ -30,6 +30,7 @@ from splitbrain.harness.config.plan import (
 from splitbrain.harness.config.skipped_requests import remove_skipped_workloads, validate_request_kinds
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
     OPT_IN_VARIANTS,
     SCHEDULABLE_TYPES,
     SIM_CHAOS_TYPES,
@@ -38,6 +39,7 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.fault_type import NEEDS_REAL_NODES, NOT_SIMULATED
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
     SIDE_SEPARATOR,
@@ -131,6 +133,8 @@ def _validate_named_faults(plan: Plan) -> None:
     suggestions = (*SCHEDULABLE_TYPES, CHAOS)
     for name in plan.faults:
         fault_type, colon, kind = name.partition(":")
+        if plan.cluster == "sim" and fault_type in FAULT_TYPES and FAULT_TYPES[fault_type].simulated is NOT_SIMULATED:
+            raise UsageError(f"{fault_type} {NEEDS_REAL_NODES}")
         if may_be_custom_fault(fault_type, plan.system):
             continue
         if colon:

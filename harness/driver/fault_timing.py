@@ -20,7 +20,7 @@ from splitbrain.harness.analysis.pass_criteria import has_missing_aimed_fault
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES, can_fault_types_overlap
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES, can_faults_overlap
 from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
@@ -128,8 +128,8 @@ class FaultTiming:
         due_faults = scheduler.timed_faults_due_by(now_ns)
         if not due_faults:
             return False
-        active_types = {fault.family for fault in self._log.schedule if fault.id in unrecovered}
-        return not all(can_fault_types_overlap(fault.family, name) for fault in due_faults for name in active_types)
+        active = [fault for fault in self._log.schedule if fault.id in unrecovered]
+        return not all(can_faults_overlap(fault, other) for fault in due_faults for other in active)
 
     def would_exceed_outage_limit(self, fault: Fault, unrecovered: AbstractSet[str]) -> bool:
         """Returns whether starting this fault now could take down too many nodes of one role (kind of node).

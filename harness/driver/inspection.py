@@ -23,6 +23,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.fault_type import FaultType
+from splitbrain.harness.faults.process.hold import HOLD
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.targets import affected_nodes
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -44,7 +45,7 @@ MIN_MISSED_UPDATES_FOR_COLD_KEYS = 20
 # If only leaders serve, at most half of all reads are served by the client's own node.
 MIN_LOCAL_READ_SHARE = 0.6
 ACCUMULATING_UPDATES = frozenset({"append", "add"})  # These erase nothing.
-MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.CLOCK})
+MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.CLOCK, Effect.HOLD})
 
 
 class _Read(NamedTuple):
@@ -230,7 +231,7 @@ class Inspector:
 def _is_mild(fault_type: FaultType) -> bool:
     if fault_type.select_edges:
         return not fault_type.stops_messages
-    return fault_type.hits_requests or fault_type.slows_nodes or fault_type.skews_clocks
+    return fault_type.hits_requests or fault_type.slows_nodes or fault_type.skews_clocks or fault_type is HOLD
 
 
 def _would_erase_evidence(op: Op, nodes: Sequence[InspectedNode]) -> bool:

@@ -30,6 +30,8 @@ from splitbrain.harness.faults.network.partition import PARTITION
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.network.reset import RESET
 from splitbrain.harness.faults.process.clock import CLOCK
+from splitbrain.harness.faults.process.hold import HOLD
+from splitbrain.harness.faults.process.hold_records import RESUME_KIND
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.memory import MEMORY
 from splitbrain.harness.faults.process.pause import PAUSE
@@ -73,6 +75,7 @@ FAULT_TYPES = FaultTypesByName(
         MAINTENANCE,
         STOP,
         REQUEST,
+        HOLD,
     )
 )
 
@@ -110,7 +113,7 @@ TIMED_SIM_CHAOS_TYPES = tuple(name for name in SIM_CHAOS_TYPES if name != MEMBER
 Membership changes are left out, because they are tested in separate runs.
 """
 
-REPLACEABLE_TYPES = {REQUEST.name: REQUEST}
+REPLACEABLE_TYPES = {REQUEST.name: REQUEST, HOLD.name: HOLD}
 """These types are newer than custom faults, so an adapter may already have a fault of the same name."""
 
 
@@ -188,6 +191,14 @@ def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
+
+
+def can_faults_overlap(first: Fault, second: Fault) -> bool:
+    """Maintenance runs alone because it needs its nodes up, which they are during holds without kills."""
+    for hold, other in ((first, second), (second, first)):
+        if FAULT_TYPES[hold.family] is HOLD and hold.kind == RESUME_KIND and other.family == MAINTENANCE.name:
+            return True
+    return can_fault_types_overlap(first.family, second.family)
 
 
 def can_fault_types_overlap(first: str, second: str) -> bool:

@@ -11,6 +11,7 @@ from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.disk.crash_point_coverage import CrashCoverage
 from splitbrain.harness.disk.disk_fault_interface import Disks
+from splitbrain.harness.holds.place_coverage import PlaceCoverage
 from splitbrain.harness.holds.tracer import Tracer
 from splitbrain.harness.net.network_fault_interface import is_port_open
 from splitbrain.harness.net.partitions import PartitionTracker
@@ -52,6 +53,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     # Each role (a named group of nodes) has its own admin client, which looks for a leader only among those nodes.
     admin_by_role: dict[str, ClusterOperator] = {}
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
+    place_coverage: PlaceCoverage = msgspec.field(default_factory=PlaceCoverage)
     # This list holds how long each leader failover took, as measured by the multi-step (compound) faults.
     failover_seconds: list[float] = msgspec.field(default_factory=list)
     # `waiters` wakes up waiting threads whenever an update is acknowledged or a node starts to serve.

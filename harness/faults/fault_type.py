@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 import msgspec
 
@@ -16,6 +16,7 @@ from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.util.errors import UsageError
 
 EdgeSelector = Callable[[Fault, str, Sequence[str], str], list[Edge]]
 """Returns the directed links that a fault affects.
@@ -189,6 +190,16 @@ class SimulatedImplementation(msgspec.Struct, frozen=True):
 
     inject: Callable[[SimulatedFaultContext, SimulatedFault], None]
     heal: Callable[[SimulatedFaultContext, SimulatedFault], Evidence]
+
+
+NEEDS_REAL_NODES = "faults need real nodes: the simulator does not have them"
+
+
+def _refuse_simulation(_ctx: SimulatedFaultContext, active: SimulatedFault) -> NoReturn:
+    raise UsageError(f"{active.fault.family} {NEEDS_REAL_NODES}")
+
+
+NOT_SIMULATED = SimulatedImplementation(_refuse_simulation, _refuse_simulation)
 
 
 class FaultType(msgspec.Struct, frozen=True, kw_only=True):

@@ -235,7 +235,7 @@ def _drop_unsupported_chaos_faults(
         progress.print_message(
             f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
         )
-    unsupported_types = tuple(unsupported.fault for unsupported in unsupported_faults)
+    unsupported_types = {unsupported.fault: unsupported.reason for unsupported in unsupported_faults}
     faults = log.schedule
     if search_history is not None:
         faults = plan_chaos_schedule(log.plan, search_history, unsupported_types)

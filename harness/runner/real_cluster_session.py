@@ -59,6 +59,7 @@ class RealClusterSession:
             self._log.disks.needs_io_uring = True
 
     def prepare_faults(self) -> None:
+        self.cluster.context.place_coverage.earlier = self._log.earlier_places
         self.cluster.prepare_faults({*self._log.fault_types, *(fault.family for fault in self._log.schedule)})
 
     def run_test(self, loop: LoopState) -> None:
@@ -97,8 +98,9 @@ class RealClusterSession:
             self._log.disks = disks.collect_observations()
 
     def record_state_after_shutdown(self) -> None:
-        """Records how often the nodes were restarted, for the search history, and the cluster's caveats."""
+        """Records the restarts and the holds, for the search history, and the cluster's caveats."""
         self._log.caveats += self.cluster.backend.list_caveats()
+        self._log.places = self.cluster.context.place_coverage.copy_added_counts()
         self._log.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
 
 

@@ -229,6 +229,7 @@ def _create_run_log(
     log.expected_signatures = {*expected, scenario.signature} - {""}
     if search_history:
         log.expected_signatures |= collect_signatures(search_history.observations)
+        log.earlier_places = search_history.places
     return log
 
 

@@ -27,6 +27,10 @@ from splitbrain.harness.faults.crashes.records import CrashParameters, is_first_
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.network.partition import PARTITION
 from splitbrain.harness.faults.network.request import REQUEST
+from splitbrain.harness.faults.process.hold import HOLD
+from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
+from splitbrain.harness.faults.process.kill import KILL
+from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
@@ -49,7 +53,7 @@ def should_track_faults_across_runs(plan: Plan) -> bool:
     if CHAOS in plan.faults:
         return True
     fault_types = [FAULT_TYPES[parse_fault_type_from_name(name)] for name in plan.faults]
-    return any(fault_type.exclusive or fault_type.damages_files for fault_type in fault_types)
+    return any(each.exclusive or each.damages_files or each is HOLD for each in fault_types)
 
 
 def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) -> set[str]:
@@ -65,6 +69,8 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     excluded.update(unavailable_types, (name[1:] for name in plan.faults if name.startswith("-")))
     if not plan.other_build:
         excluded.add(VERSION.name)
+    if f"-{PAUSE.name}" in plan.faults and HOLD.name not in plan.custom_faults and HOLD_WITH_KILL not in plan.faults:
+        excluded.add(HOLD.name)  # A thread that is held with a lock can pause its whole node.
     return excluded
 
 
@@ -90,6 +96,8 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
     if REQUEST.name in kinds_by_type and REQUEST.name not in plan.custom_faults:
         # A disconnect must hit the right moment of a request, so it needs more tries than the other kinds.
         kinds_by_type[REQUEST.name] += [f"{REQUEST.name}:{RequestFaultKind.DISCONNECT}"] * 2
+    if HOLD.name in kinds_by_type and HOLD.name not in plan.custom_faults and KILL.name not in excluded:
+        kinds_by_type[HOLD.name].append(HOLD_WITH_KILL)
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
@@ -170,9 +178,8 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
         fault_type, _, variant = kind.partition(":")
         if kind in plan.faults or fault_type in excluded:
             continue
-        if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
-            # Adding `crash:minority` would test nothing new, because the default crash faults already include it.
-            continue
+        if kind in {f"{CRASH.name}:{MINORITY_VARIANT}", HOLD_WITH_KILL}:
+            continue  # Chaos includes these anyway.
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
             is_possible = compound.is_possible(excluded, node_count=plan.nodes, has_leader=plan.has_leader)

@@ -6,6 +6,7 @@ The schedule is a sequence of time slots, which the code calls episodes. A slot 
 - One fault with several steps, which runs alone. For example, a `crash` fault kills a node at a chosen system call and
   restarts it, and a `compound` fault follows a scripted scenario.
 - A request fault, alone or together with a fault that can cause a failover.
+- Holds of single threads, which also accompany some mixtures (`hold_planner.py`).
 
 Each kind of slot gets a share of the testing time, summed over all runs (`TIME_SHARES`). Untried compound faults and
 untried crash points raise the share of their kind. A fault type or compound fault that several runs have not reached is
@@ -52,6 +53,7 @@ from splitbrain.harness.search.allowed_faults import (
 )
 from splitbrain.harness.search.fault_strengths import FaultStrengths
 from splitbrain.harness.search.history import FaultKindStats, SearchHistory
+from splitbrain.harness.search.hold_planner import HoldPlanner
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
 from splitbrain.harness.util.units import SECOND
@@ -59,6 +61,7 @@ from splitbrain.harness.util.units import SECOND
 MIXTURE = "mixture"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
+HOLDS = "holds"  # likewise (`hold_planner.py`)
 TIME_SHARES = {"compound": 0.42, "crash": 0.32, MIXTURE: 0.15, "request": 0.06, "maintenance": 0.05}
 # Each compound fault reaches a state of its own, so a new search plays them all early. The others catch up afterwards.
 SHARES_WITH_UNTRIED_COMPOUNDS = {"compound": 0.62, "crash": 0.21, MIXTURE: 0.1, "request": 0.04, "maintenance": 0.03}
@@ -193,6 +196,8 @@ class _EpisodePlanner:
         kinds_by_type: Mapping[str, Sequence[str]],
         strengths: FaultStrengths,
     ) -> None:
+        self._holds = HoldPlanner(plan, search_history, kinds_by_type, self._plan_fault_of_kind)
+        kinds_by_type = self._holds.other_kinds
         self._plan, self._search_history, self._kinds_by_type = plan, search_history, kinds_by_type
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
         self._strengths = strengths
@@ -216,7 +221,8 @@ class _EpisodePlanner:
         faults: list[Fault] = []
         start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
-        while self._seconds_used and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
+        has_faults = bool(self._seconds_used) or self._holds.is_episode_due(planned_seconds)
+        while has_faults and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
             if power_cuts and not faults:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(self._rng.choice(power_cuts), start_ns)]
             elif pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
@@ -233,7 +239,7 @@ class _EpisodePlanner:
             if end_ns > self._plan.faults_end_ns:
                 return faults or self._truncate_episode(episode)
             faults += episode
-            if episode_type in {MIXTURE, REQUEST.name, TIMER_FAULT, READ_ONLY_FAILOVER}:
+            if episode_type in {MIXTURE, HOLDS, REQUEST.name, TIMER_FAULT, READ_ONLY_FAILOVER}:
                 gap_seconds = AFTERMATH_SECONDS if episode_type == TIMER_FAULT else GAP_AFTER_MIXTURE_SECONDS
                 end_ns += self._to_scaled_ns(gap_seconds)
                 episode_seconds = (end_ns - start_ns) / SECOND
@@ -254,11 +260,14 @@ class _EpisodePlanner:
         if overdue_types := self._list_overdue_types():
             fault_type = self._rng.choice(overdue_types)
             return _episode_type_of(fault_type), [self._plan_least_tried_kind(fault_type, start_ns)]
+        if self._holds.is_episode_due(planned_seconds):
+            return HOLDS, self._holds.plan_episode(start_ns)
         shares = self._select_shares()
         scores = {name: seconds / shares[name] for name, seconds in self._seconds_used.items()}
         episode_type = self._pick_lowest_scoring(scores, scores)
         if episode_type == MIXTURE:
-            return episode_type, self._plan_overlapping_faults(start_ns, planned_seconds)
+            mixture = self._plan_overlapping_faults(start_ns, planned_seconds)
+            return episode_type, [*mixture, *self._holds.accompany(mixture, start_ns)]
         faults = [self._plan_least_tried_kind(episode_type, start_ns)]
         if episode_type == REQUEST.name and self._rng.random() < FAILOVER_WITH_REQUESTS_PROBABILITY:
             faults += self._plan_failover(start_ns + self._to_scaled_ns(self._rng.uniform(0.3, 1.0)))
@@ -334,17 +343,18 @@ class _EpisodePlanner:
             return attempts + 0.75
         return attempts + 0.25 * (KILL.name in COMPOUND_FAULTS[kind.rpartition(":")[2]].fault_types)
 
-    def _plan_fault_of_kind(self, kind: str, start_ns: int) -> Fault:
+    def _plan_fault_of_kind(self, kind: str, start_ns: int, rng: Random | None = None) -> Fault:
+        rng = rng or self._rng
         fault_type, _, variant = kind.partition(":")
         self._attempts_by_kind[kind] += 1
         self._planned_count_by_type[fault_type] += 1
         policy = build_scheduling_rules_for_chosen_nodes(fault_type, self._plan.topology)
-        end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
+        end_ns = start_ns + self._to_scaled_ns(rng.uniform(*policy.timing.duration_seconds))
         if fault_type == COMPOUND.name:
             end_ns = start_ns + self._to_scaled_ns(COMPOUND_SLOT_SECONDS)
-        order = shuffled_copy(self._rng, self._plan.node_ids)
+        order = shuffled_copy(rng, self._plan.node_ids)
         number = self._planned_count_by_type[fault_type]
-        fault = policy.build_fault(fault_type, number, variant, order, self._rng, start_ns, end_ns)
+        fault = policy.build_fault(fault_type, number, variant, order, rng, start_ns, end_ns)
         return msgspec.structs.replace(fault, parameters={**fault.parameters, VARIANT_PARAMETER: variant})
 
     def _weighted_attempts_by_type(self) -> Counter[str]:

@@ -19,6 +19,7 @@ from splitbrain.harness.diagnosis.conditions import (
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH, REQUIRED_TYPES_BY_KIND
+from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
 from splitbrain.harness.faults.step import Effect, FaultStep
 
 # Any other type gives only the condition with its name. The first condition is the type's own.
@@ -67,6 +68,8 @@ def can_give(fault_name: str, condition: Condition) -> bool:
     fault_type, *variants = fault_name.split(":")
     types = _list_simple_types(fault_type, variants[-1] if variants else "")
     names = tuple(name for simple in types for name in CONDITIONS_BY_TYPE.get(simple, (simple,)))
+    if variants and f"{fault_type}:{variants[-1]}" == HOLD_WITH_KILL:
+        names += (KILL,)
     return condition in ConditionSet(faults=names).expand()
 
 

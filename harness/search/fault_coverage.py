@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Mapping
 
 import msgspec
 
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
+from splitbrain.harness.holds.place_coverage import PlaceSummary
 from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     list_equivalent_fault_names,
@@ -71,10 +72,12 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     suspect_requests: list[str] = []
     # In how many runs the search has done without each condition of a failure, such as "a power cut".
     avoided: dict[str, int] = {}
+    places: PlaceSummary | None = None  # of the holds in all runs
+    unsupported: dict[str, str] = {}  # why a fault type in `ruled_out` does not work here
 
 
 def summarize_fault_coverage(
-    plan: Plan, search_history: SearchHistory, run: SearchRunRecord, unavailable_types: Collection[str]
+    plan: Plan, search_history: SearchHistory, run: SearchRunRecord, unavailable_types: Mapping[str, str]
 ) -> SearchCoverage:
     """Summarizes which faults have been tried so far. The search history must already include the latest `run`."""
     kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
@@ -107,6 +110,8 @@ def summarize_fault_coverage(
         _summarize_requests(plan, search_history, run),
         run.suspect_requests,
         dict(search_history.avoided),
+        search_history.places.summarize(),
+        dict(unavailable_types),
     )
 
 

@@ -14,6 +14,7 @@ import msgspec
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.holds.place_coverage import PlaceCounts
 
 MAX_OBSERVATIONS = 120
 MAX_FAILOVERS = 15
@@ -76,6 +77,7 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     observation: Observation | None = None
     avoided: list[str] = []
     failover_seconds: list[float] = []
+    places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
 
 class RequestKindStats(msgspec.Struct, omit_defaults=True):
@@ -111,6 +113,7 @@ class SearchHistory(msgspec.Struct):
     observations: list[Observation] = []  # of the latest runs, the oldest first
     avoided: dict[str, int] = {}  # the runs that did without each condition
     failover_seconds: list[float] = []  # the latest failovers that compound faults have measured
+    places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
@@ -118,6 +121,7 @@ class SearchHistory(msgspec.Struct):
         self.totals += run.totals
         self.since_change += run.totals
         self.failover_seconds = [*self.failover_seconds, *run.failover_seconds][-MAX_FAILOVERS:]
+        self.places.add(run.places)
         for attempt in run.attempts:
             stats = self.kinds.setdefault(attempt.kind, FaultKindStats())
             stats.attempts += 1
@@ -152,6 +156,7 @@ class SearchHistory(msgspec.Struct):
         self.fingerprint = fingerprint
         self.since_change = SearchTotals()
         self.failed_points = []
+        self.places = PlaceCounts()  # Their keys are valid for one build only.
         self.crash_points.forget_failures()
         for stats in self.kinds.values():
             stats.failures = 0

@@ -19,6 +19,7 @@ from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
 from splitbrain.harness.faults.crashes.records import Crash, parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.storage.records import DamageParameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
+from splitbrain.harness.holds.place_coverage import PlaceCounts
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.follow_ups import is_inserted
@@ -81,6 +82,7 @@ def summarize_faults_tried_in_run(
         _list_damaged_files(log),
         request_tries=count_request_tries(log.history) if is_checked else {},
         failover_seconds=[each for step in log.fault_steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
+        places=log.places if is_checked else PlaceCounts(),
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
 

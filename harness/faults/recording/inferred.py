@@ -11,6 +11,7 @@ from splitbrain.harness.faults.crashes.records import CRASH_TYPE_NAME, describe_
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
 from splitbrain.harness.faults.descriptions import format_links
 from splitbrain.harness.faults.network.request import describe_faulty_requests
+from splitbrain.harness.faults.process.hold import HOLD_MECHANISM
 from splitbrain.harness.faults.process.stop import STOP
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.step import PREDICATES, Effect, FaultStep, find_most_affected_nodes, format_clause
@@ -28,6 +29,8 @@ def infer_steps(fault: RecordedFault) -> list[FaultStep]:
     if fault.family == CRASH_TYPE_NAME and "parameters" in fault.resolved:  # In the simulator, it is a plain kill.
         return _list_first_start_crashes(fault)
     if fault.phase_time_ns(FaultPhase.INSTALLED) is None:
+        return []
+    if fault.phase_evidence(FaultPhase.INSTALLED).get("mechanism") == HOLD_MECHANISM:
         return []
     steps = _list_installed_steps(fault)
     if fault.phase_time_ns(FaultPhase.NO_EFFECT) is not None and not fault.took_effect:

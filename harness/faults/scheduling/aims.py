@@ -28,6 +28,7 @@ from splitbrain.harness.faults.catalog import (
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.network.partition import PARTITION
 from splitbrain.harness.faults.network.request import REQUEST
+from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
 from splitbrain.harness.faults.process.restart import RESTART, SUCCESSION
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
 from splitbrain.harness.faults.targets import resolve_targets
@@ -123,10 +124,12 @@ def list_fault_variants_per_role(fault_type: str, kinds: Sequence[str], topology
     errors, unless that would leave no group at all. The user can still target such a group by naming it, as in
     `kill:cache`.
     """
-    roles = topology.roles
-    if fault_type in DATA_LOSING_TYPES:
-        roles = tuple(role for role in roles if role.durable) or roles
-    return [_list_variants_for_aim(fault_type, kinds, role.name, topology) for role in roles]
+    killable_roles = tuple(role for role in topology.roles if role.durable) or topology.roles
+    harmless_kinds = [kind for kind in kinds if f"{fault_type}:{kind}" != HOLD_WITH_KILL]
+    return [
+        _list_variants_for_aim(fault_type, kinds if role in killable_roles else harmless_kinds, role.name, topology)
+        for role in (killable_roles if fault_type in DATA_LOSING_TYPES else topology.roles)
+    ]
 
 
 def list_partitions_between_roles(topology: Topology) -> list[str]:

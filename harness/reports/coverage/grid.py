@@ -19,9 +19,10 @@ from enum import StrEnum
 import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
+from splitbrain.harness.holds.place_coverage import PlaceSummary
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.history import SearchTotals
-from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.text import format_count, join_with_and
 
 
 class TileState(StrEnum):
@@ -111,10 +112,20 @@ class CoverageMap(msgspec.Struct, frozen=True):
     damaged_files: dict[str, int] = {}
     requests: list[Tile] = []
     avoided: dict[str, int] = {}
+    places: PlaceSummary | None = None
+    unsupported: dict[str, str] = {}
 
     @property
     def avoided_phrases(self) -> list[str]:
         return [f"{name} in {format_count(runs, 'run')}" for name, runs in Counter(self.avoided).most_common()]
+
+    @property
+    def unsupported_phrases(self) -> list[str]:
+        types_by_reason: dict[str, list[str]] = {}
+        for name, reason in self.unsupported.items():
+            if name in self.ruled_out:
+                types_by_reason.setdefault(reason, []).append(name)
+        return [f"{join_with_and(names)} faults do not work here: {why}" for why, names in types_by_reason.items()]
 
     @property
     def untried_requests(self) -> list[str]:
@@ -200,6 +211,8 @@ def build_fault_coverage_grid(coverage: SearchCoverage, crash_points: Sequence[P
         damaged_files=coverage.damaged_files,
         requests=[_build_kind_tile(kind) for kind in coverage.requests],
         avoided=coverage.avoided,
+        places=coverage.places,
+        unsupported=coverage.unsupported,
     )
 
 

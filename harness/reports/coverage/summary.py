@@ -44,6 +44,8 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
     for role, role_coverage in coverage.points_by_role.items():
         label = f"crash points of {role}" if role else "crash points"
         lines.append(f"{label}: {_describe_tries(role_coverage.points)}")
+    if coverage.places:
+        lines.append(f"places for holds: {coverage.places.describe()}")
     lines.append(f"kinds of faults: {_describe_tries(coverage.kinds)}")
     if coverage.requests:
         lines.append(f"kinds of request: {_describe_tries(coverage.requests)}")
@@ -59,7 +61,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
     ):
         if names:
             lines.append(f"{label}: {_join_abbreviated_names(names)}")
-    return lines
+    return [*lines, *coverage.unsupported_phrases]
 
 
 def describe_avoidance(coverage: CoverageMap) -> list[str]:

@@ -64,8 +64,8 @@ def test_every_node_responds_once_the_cluster_is_open(observer):
 
 
 def test_all_schedulable_faults_are_supported_but_simulator_faults_are_not(observer):
-    for fault_type in SCHEDULABLE_TYPES:
-        assert observer.cluster.check_fault_support(fault_type) is None
+    unsupported = [name for name in SCHEDULABLE_TYPES if observer.cluster.check_fault_support(name)]
+    assert unsupported == ["hold"]  # The built-in store is not written in Go.
     assert observer.cluster.check_fault_support("lie").reason == "clusters of real nodes have no such faults"
 
 

@@ -34,6 +34,7 @@ CONCURRENT_GROUPS = (
     ("crash",),
     ("compound",),
 )
+BUILTIN_STORE_TYPES = [name for name in SCHEDULABLE_TYPES if name != "hold"]  # which needs a Go store
 TIME_SCALES = (1.0, 2.0, 4.0)
 
 
@@ -64,7 +65,7 @@ def has_only_lacked_time(result: RunResult) -> bool:
 
 
 def test_groups_cover_every_schedulable_fault_type() -> None:
-    assert {fault_type for fault_types in CONCURRENT_GROUPS for fault_type in fault_types} == set(SCHEDULABLE_TYPES)
+    assert {fault_type for fault_types in CONCURRENT_GROUPS for fault_type in fault_types} == set(BUILTIN_STORE_TYPES)
 
 
 @pytest.mark.slow
@@ -86,7 +87,7 @@ def test_concurrent_fault_types_all_take_effect_on_local_nodes(fault_types: tupl
 
 @pytest.mark.slow
 @pytest.mark.thorough
-@pytest.mark.parametrize("fault_type", SCHEDULABLE_TYPES)
+@pytest.mark.parametrize("fault_type", BUILTIN_STORE_TYPES)
 @pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=pytest.mark.docker)])
 def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: str, tmp_path: Path) -> None:
     """The run must meet every pass criterion, including the throughput under faults.

@@ -94,7 +94,7 @@ KIND_BY_FAULT_TYPE = {"compound": "compound:lagging-follower"}
 
 
 def test_every_schedulable_fault_type_has_a_way_to_be_disabled() -> None:
-    assert set(DISABLING_PATCHES) == set(SCHEDULABLE_TYPES)
+    assert {*DISABLING_PATCHES, "hold"} == set(SCHEDULABLE_TYPES)  # That needs a Go store: see process/test_hold.py.
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from splitbrain.harness.util.units import SECOND
 
 
 def make_chaos_plan(seed=1, *, excluded=(), **fields):
+    excluded = (*excluded, "hold")  # `test_hold_planner.py` has these.
     return Plan(**{"nodes": 3, **fields}, faults=("chaos", *(f"-{fault_type}" for fault_type in excluded)), seed=seed)
 
 

@@ -116,7 +116,7 @@ def test_first_isolated_leader_is_not_killed_before_it_can_do_harm(seed: int) ->
     assert [halves.kind, isolation.kind, apart.kind] == ["halves", "isolate-leader", "leaders-apart"]
     assert (halves.targets, apart.at) == (("leader",), isolation.until)
     early = {fault.family for fault in make_schedule(seed) if fault.at < halves.until}
-    assert early <= {"partition", "crash", "compound"}, "only exclusive faults may start during the first partition"
+    assert early <= {"partition", "crash", "compound", "hold"}, "the others must wait until the first partition ends"
 
 
 def test_leaders_apart_separates_only_the_leader_and_its_predecessor() -> None:

@@ -1,0 +1,82 @@
+"""Tests that chaos plans holds without crowding out the other faults, and remembers their places."""
+
+import msgspec
+import pytest
+
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, can_faults_overlap
+from splitbrain.harness.holds.place_coverage import PlaceCounts
+from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.fault_coverage import summarize_fault_coverage
+from splitbrain.harness.search.history import SearchHistory, SearchRunRecord, SearchTotals
+
+MATURE = SearchHistory(totals=SearchTotals(runs=1, seconds=600))
+
+
+def make_plan(*names, seconds=600.0, **fields):
+    return Plan(nodes=3, faults=("chaos", *names), seconds=seconds, **fields)
+
+
+def list_hold_kinds(plan):
+    return {fault.kind for fault in plan_chaos_schedule(plan, MATURE) if fault.family == "hold"}
+
+
+def test_new_search_has_holds_but_the_same_other_faults():
+    hold_count = 0
+    for seed in range(10):
+        plan = make_plan(seconds=30.0, seed=seed)
+        faults = plan_chaos_schedule(plan, SearchHistory())
+        others = tuple(fault for fault in faults if fault.family != "hold")
+        assert others == plan_chaos_schedule(plan, SearchHistory(), ["hold"])
+        hold_count += len(faults) - len(others)
+    assert hold_count
+
+
+def test_mature_search_holds_threads_during_maintenance_snapshots_and_failovers():
+    faults = plan_chaos_schedule(make_plan(seconds=2000.0), MATURE)
+    holds = [fault for fault in faults if fault.family == "hold"]
+    pairs = [(hold, other) for hold in holds for other in faults if hold.at < other.at < hold.until]
+    assert {"maintenance", "snapshot", "partition"} <= {other.family for _, other in pairs}
+    assert all(can_faults_overlap(*pair) for pair in pairs)
+
+
+@pytest.mark.parametrize(
+    "plan, kinds",
+    [
+        (make_plan(), {"resume", "kill"}),
+        (make_plan("-kill"), {"resume"}),
+        (make_plan("-hold:kill"), {"resume"}),
+        (make_plan(avoided=(("faults", "restart"),)), {"resume"}),
+        (make_plan(avoided=(("faults", "hold"),)), set()),
+        (make_plan("-pause"), set()),
+    ],
+)
+def test_holds_respect_what_the_run_does_without(plan, kinds):
+    assert list_hold_kinds(plan) == kinds
+
+
+def test_holds_get_all_the_time_if_nothing_else_is_allowed():
+    others = [name for name in SCHEDULABLE_TYPES if name != "hold"]
+    faults = plan_chaos_schedule(make_plan(seconds=30.0), SearchHistory(), others)
+    assert len(faults) >= 4
+
+
+def test_coverage_counts_the_places_of_all_runs_on_one_build():
+    history = SearchHistory()
+    for fingerprint, places in (
+        ("old", PlaceCounts({"gone+0x1": 9})),
+        ("new", PlaceCounts({"a+0x1": 2, "b+0x1": 0})),
+        ("new", PlaceCounts({"a+0x1": 1}, {"a+0x1": 0, "c+0x0": 1})),
+    ):
+        run = SearchRunRecord(SearchTotals(runs=1), [], fingerprint=fingerprint, places=places)
+        history.add_run(run)
+        history = msgspec.json.decode(msgspec.json.encode(history), type=SearchHistory)
+    lines = format_fault_coverage_lines(summarize_fault_coverage(make_plan(), history, run, {}), [])
+    assert "places for holds: 3 reached, 2 held, 1 with a kill (4 holds)" in lines
+
+
+def test_coverage_says_why_holds_were_left_out():
+    run = SearchRunRecord(SearchTotals(runs=1), [])
+    coverage = summarize_fault_coverage(make_plan(), SearchHistory(), run, {"hold": "it is not a Go program"})
+    assert "hold faults do not work here: it is not a Go program" in format_fault_coverage_lines(coverage, [])
