@@ -13,6 +13,7 @@ from splitbrain.workloads.workload import Workload
 
 # How often a generator is asked again after it has produced a request of a disabled kind.
 MAX_DRAWS = 20
+OPERATIONS_PER_TURN = 40
 
 
 class WorkloadMix:
@@ -45,12 +46,17 @@ class WorkloadMix:
         self._disabled_requests = disabled_requests or {}
         self.flexible_workloads = flexible_workloads
         self.racing_workload: str | None = None
+        self._has_hot_key = False
+        self._turn_workload, self._turn_operations = "", 0
         self.vary()
 
     def vary(
         self, resting_workloads: Collection[str] = (), omitted_requests: Collection[str] = (), key_scale: float = 1.0
     ) -> float:
         """Changes the flexible workloads until the next call. Returns the share of the workloads that do not rest."""
+        self._variation = resting_workloads, omitted_requests, key_scale
+        if self._has_hot_key:
+            key_scale = 0.0  # Generators keep at least one key.
         for name, workload in self._workloads.items():
             disabled = workload.select_skipped_kinds(self._disabled_requests.get(name, ()))
             if name in self.flexible_workloads:
@@ -61,6 +67,12 @@ class WorkloadMix:
         active_names = [name for name in self._workloads if name not in resting_workloads]
         self._names = active_names or list(self._workloads)  # `shrink` may have removed all the others.
         return len(active_names) / max(1, len(self._workloads))
+
+    def set_hot_key(self, *, enabled: bool) -> None:
+        """While enabled, the flexible workloads take turns, with one key each, so that concurrent requests conflict."""
+        if enabled != self._has_hot_key:
+            self._has_hot_key = enabled
+            self.vary(*self._variation)
 
     def retire_keys(self, last_updates: Sequence[Op]) -> None:
         """Makes a few of these updates' keys cold, in the flexible workloads that would overwrite them."""
@@ -83,8 +95,17 @@ class WorkloadMix:
             self.observe_dropped(replace(op, workload=name))
         return None
 
+    def _draw_workload(self) -> str:
+        name = self._rng.choice(self._names)
+        if not self._has_hot_key or name not in self.flexible_workloads:
+            return name
+        if self._turn_operations >= OPERATIONS_PER_TURN or self._turn_workload not in self._names:
+            self._turn_workload, self._turn_operations = name, 0
+        self._turn_operations += 1
+        return self._turn_workload
+
     def next_op(self, now: int, free: int) -> Op | None:
-        name = self.racing_workload or self._rng.choice(self._names)
+        name = self.racing_workload or self._draw_workload()
         if self._settings[name].disabled_requests:
             op = self._draw_enabled_op(name, now, free)
         else:

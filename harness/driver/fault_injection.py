@@ -18,6 +18,7 @@ from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.promotion import plan_promotion
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
+from splitbrain.harness.faults.process.hold_records import wants_hot_key
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.faults.scheduling.schedule import generate_extra_fault_for_coverage
 from splitbrain.harness.faults.scheduling.triggers import (
@@ -201,6 +202,8 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     loop.fault_scheduler.record_fault_progress(step)
     if loop.inspector:
         loop.inspector.record_fault_progress(step)
+    if loop.mix:
+        loop.mix.set_hot_key(enabled=any(map(wants_hot_key, loop.fault_scheduler.active_faults.values())))
     if step.phase == FaultPhase.HEALED:
         loop.log.recovery.served.clear()
     if step.phase in FINAL_PHASES:

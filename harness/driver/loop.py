@@ -129,6 +129,7 @@ def create_run_loop_state(
         error_tracker=ErrorTracker(log),
         fault_timing=FaultTiming(log, latest_end_ns, is_replay=is_replay, cluster_timing=cluster.timing),
         inspector=Inspector(log, load, mix) if plan.inspects_nodes else None,
+        mix=mix,
     )
 
 

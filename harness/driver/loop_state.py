@@ -22,6 +22,7 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Binder, Op
 from splitbrain.workloads.load import Load
+from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.workload import FinalPhase
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
@@ -69,6 +70,7 @@ class LoopState:
     error_tracker: ErrorTracker
     fault_timing: FaultTiming
     inspector: Inspector | None = None
+    mix: WorkloadMix | None = None  # the workloads without timers; None if the operations are recorded ones
 
     # The following fields are optional. The code that creates the loop may set them before the run starts.
 

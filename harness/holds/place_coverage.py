@@ -1,11 +1,23 @@
 """Counts the places that threads have reached, and the holds at each, so that the least tried places come first."""
 
+from __future__ import annotations
+
+import copy
 import threading
 from collections.abc import Iterable
+from enum import StrEnum
 
 import msgspec
 
 from splitbrain.harness.holds.places import Place
+
+
+class Situation(StrEnum):
+    """Each has its own counts. Otherwise followers would use up the turns of the code that they share with leaders."""
+
+    LEADER = "leader"
+    FOLLOWER = "follower"  # also any node of a store without a leader
+    KILL = "kill"
 
 
 class PlaceSummary(msgspec.Struct, frozen=True, order=True):
@@ -19,29 +31,24 @@ class PlaceSummary(msgspec.Struct, frozen=True, order=True):
 
 
 class PlaceCounts(msgspec.Struct):
-    """The holds by `Place.key`, for each way in which a hold can end. A place that was only reached has 0."""
+    tries: dict[Situation, dict[str, int]] = {}  # by `Place.key`; 0 for a place that was only reached
 
-    resumed: dict[str, int] = {}
-    killed: dict[str, int] = {}
-
-    def select(self, *, kills: bool) -> dict[str, int]:
-        return self.killed if kills else self.resumed
-
-    def add(self, other: "PlaceCounts") -> None:
-        for own, added in ((self.resumed, other.resumed), (self.killed, other.killed)):
+    def add(self, other: PlaceCounts) -> None:
+        for situation, added in other.tries.items():
+            own = self.tries.setdefault(situation, {})
             for key, count in added.items():
                 own[key] = own.get(key, 0) + count
 
     def summarize(self) -> PlaceSummary | None:
         """Returns None if no place was reached."""
-        counts = [*self.resumed.items(), *self.killed.items()]
+        counts = [item for tries in self.tries.values() for item in tries.items()]
         if not counts:
             return None
         return PlaceSummary(
             holds=sum(count for _, count in counts),
             reached=len({key for key, _ in counts}),
             held=len({key for key, count in counts if count}),
-            killed=sum(count > 0 for count in self.killed.values()),
+            killed=sum(count > 0 for count in self.tries.get(Situation.KILL, {}).values()),
         )
 
 
@@ -53,13 +60,13 @@ class PlaceCoverage:
         self._added = PlaceCounts()
         self._lock = threading.Lock()
 
-    def count_tries(self, place: Place, *, kills: bool) -> int:
+    def count_tries(self, situation: Situation, place: Place) -> int:
         key = place.key
-        return self.earlier.select(kills=kills).get(key, 0) + self._added.select(kills=kills).get(key, 0)
+        return self.earlier.tries.get(situation, {}).get(key, 0) + self._added.tries.get(situation, {}).get(key, 0)
 
-    def record(self, reached: Iterable[Place], held: Iterable[Place], *, kills: bool) -> None:
+    def record(self, situation: Situation, reached: Iterable[Place], held: Iterable[Place]) -> None:
         with self._lock:
-            counts = self._added.select(kills=kills)
+            counts = self._added.tries.setdefault(situation, {})
             for place in reached:
                 counts.setdefault(place.key, 0)
             for place in held:
@@ -67,4 +74,4 @@ class PlaceCoverage:
 
     def copy_added_counts(self) -> PlaceCounts:
         with self._lock:
-            return PlaceCounts(dict(self._added.resumed), dict(self._added.killed))
+            return copy.deepcopy(self._added)

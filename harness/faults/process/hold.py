@@ -40,6 +40,7 @@ from splitbrain.harness.faults.process.hold_records import (
 )
 from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, start_killed_nodes, try_kill_node
 from splitbrain.harness.faults.step import RecordedHold
+from splitbrain.harness.holds.place_coverage import Situation
 from splitbrain.harness.holds.places import Place, PlaceKind, find_again
 from splitbrain.harness.holds.tracer import HoldProgress, HoldRequest
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -48,6 +49,7 @@ HOLD_MECHANISM = "ptrace, with one-shot breakpoints"
 NO_PLACE_REACHED = "no thread came to a place where it could be held"
 POLL_INTERVAL_SECONDS = 0.03
 MAX_SEED = 2**31
+HOT_KEY_PROBABILITY = 0.8  # Some races are between different keys.
 
 
 class _NodeHolds:
@@ -57,12 +59,15 @@ class _NodeHolds:
         self._lifecycle, self._ctx, self.node = lifecycle, ctx, node
         self._kills = lifecycle.fault.kind == KILL_KIND
         self._stored_places = HoldParameters.from_fault(lifecycle.fault).places
+        self._situation = Situation.LEADER if node.name == lifecycle.resolved["leader"] else Situation.FOLLOWER
+        if self._kills:
+            self._situation = Situation.KILL
         self.holds: list[RecordedHold] = []
         self.are_places_gone = False
         request = HoldRequest(
             kills=self._kills,
             seed=seed,
-            count_tries=partial(ctx.place_coverage.count_tries, kills=self._kills),
+            count_tries=partial(ctx.place_coverage.count_tries, self._situation),
             select_places=self._select_places,
         )
         self._session = ctx.tracer.start_holds(
@@ -103,7 +108,7 @@ class _NodeHolds:
         ]
         self.holds += holds
         if self._ctx.is_under_load():
-            self._ctx.place_coverage.record(progress.reached, [hold.place for hold in holds], kills=self._kills)
+            self._ctx.place_coverage.record(self._situation, progress.reached, [hold.place for hold in holds])
         return holds
 
 
@@ -160,7 +165,7 @@ def _sample_hold_variant(variant: str, rng: Random, _number: int) -> SampledFaul
     parameters = {"seed": rng.randrange(MAX_SEED)}
     if variant == KILL_KIND:
         return SampledFault(KILL_KIND, ("one",), parameters)
-    return SampledFault(RESUME_KIND, (variant,), parameters)
+    return SampledFault(RESUME_KIND, (variant,), {**parameters, "hot_key": rng.random() < HOT_KEY_PROBABILITY})
 
 
 def _format_hold_label(fault: Fault) -> str:

@@ -16,18 +16,25 @@ RESUME_KIND, KILL_KIND = "resume", "kill"
 HOLD_WITH_KILL = f"{HOLD_TYPE_NAME}:{KILL_KIND}"
 EXPECTED_VALUES = {
     "seed": "a whole number",
+    "hot_key": "true or false",
     "places": "a list of one or more objects, each with the function, offset, file, line and kind of a place",
 }
 
 
 class HoldParameters(msgspec.Struct, frozen=True):
     seed: int = 0
+    # Whether the load goes to one key at a time. Most races need a second request for the same key during the hold.
+    hot_key: bool = False
     # None allows all places. The fault then stores here where it has held, so that a replay needs no search history.
     places: Annotated[tuple[Place, ...], msgspec.Meta(min_length=1)] | None = None
 
     @classmethod
     def from_fault(cls, fault: Fault) -> HoldParameters:
         return msgspec.convert(fault.parameters, cls)
+
+
+def wants_hot_key(fault: Fault) -> bool:
+    return fault.family == HOLD_TYPE_NAME and bool(fault.parameters.get("hot_key"))
 
 
 def find_invalid_hold_parameters(fault: Fault) -> Iterator[InvalidParameter]:

@@ -5,7 +5,7 @@ import pytest
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, can_faults_overlap
-from splitbrain.harness.holds.place_coverage import PlaceCounts
+from splitbrain.harness.holds.place_coverage import PlaceCounts, Situation
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.fault_coverage import summarize_fault_coverage
@@ -65,9 +65,9 @@ def test_holds_get_all_the_time_if_nothing_else_is_allowed():
 def test_coverage_counts_the_places_of_all_runs_on_one_build():
     history = SearchHistory()
     for fingerprint, places in (
-        ("old", PlaceCounts({"gone+0x1": 9})),
-        ("new", PlaceCounts({"a+0x1": 2, "b+0x1": 0})),
-        ("new", PlaceCounts({"a+0x1": 1}, {"a+0x1": 0, "c+0x0": 1})),
+        ("old", PlaceCounts({Situation.LEADER: {"gone+0x1": 9}})),
+        ("new", PlaceCounts({Situation.LEADER: {"a+0x1": 2, "b+0x1": 0}})),
+        ("new", PlaceCounts({Situation.LEADER: {"a+0x1": 1}, Situation.KILL: {"a+0x1": 0, "c+0x0": 1}})),
     ):
         run = SearchRunRecord(SearchTotals(runs=1), [], fingerprint=fingerprint, places=places)
         history.add_run(run)
