@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from typing import BinaryIO, NamedTuple
 
 from elftools.common.exceptions import ELFError
-from elftools.elf.dynamic import DynamicSegment
+from elftools.common.utils import struct_parse
 from elftools.elf.elffile import ELFFile
 
 from splitbrain.harness.holds.places import UnsupportedProgramError
 
+_DT_RELA, _DT_RELASZ = 7, 8
 _R_X86_64_RELATIVE = 8
 
 
@@ -29,13 +30,11 @@ class ElfImage:
             elf = ELFFile(file)
             if elf["e_machine"] != "EM_X86_64":
                 raise UnsupportedProgramError(f"it is built for {elf.get_machine_arch()}, not for x86-64")
-            segments = list(elf.iter_segments())
-            tags = {
-                tag["d_tag"]: tag["d_val"]
-                for segment in segments
-                if isinstance(segment, DynamicSegment)
-                for tag in segment.iter_tags()
-            }
+            # `iter_segments` would also parse the sections, which patchelf can leave invalid.
+            segments = [
+                struct_parse(elf.structs.Elf_Phdr, file, elf["e_phoff"] + index * elf["e_phentsize"])
+                for index in range(elf["e_phnum"])
+            ]
         except ELFError as error:
             raise UnsupportedProgramError("it is not a valid ELF file") from error
         self._segments = [
@@ -44,8 +43,11 @@ class ElfImage:
             if each["p_type"] == "PT_LOAD"
         ]
         self.data = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
-        if tags.get("DT_RELASZ"):
-            self._relocate(self.read(tags["DT_RELA"], tags["DT_RELASZ"]))
+        for each in segments:
+            if each["p_type"] == "PT_DYNAMIC":
+                tags = dict(struct.iter_unpack("<QQ", self.read(each["p_vaddr"], each["p_filesz"])))
+                if tags.get(_DT_RELASZ):
+                    self._relocate(self.read(tags[_DT_RELA], tags[_DT_RELASZ]))
 
     def _relocate(self, relocations: bytes) -> None:
         """Fills in the pointers of a position-independent program, which some linkers leave zero."""

@@ -2,7 +2,8 @@
 
 Go needs this table for tracebacks, so stripping leaves it in place. Its records are declared in Go's runtime:
 `pcHeader`, `moduledata`, `_func` and `inlinedCall`. A pc-value table maps each offset in a function to a number: its
-file, its line, or its entry in the function's inline tree, which lists the calls that were inlined.
+file, its line, or its entry in the function's inline tree, which lists the calls that were inlined. Each
+of those has a mark: an instruction that has the file and line of the call.
 """
 
 import itertools
@@ -58,6 +59,7 @@ class Source(NamedTuple):
     file: str
     line: int
     inlined: tuple[str, ...]  # the inlined functions that lead from that line to the instruction, innermost first
+    innermost_line: int
 
 
 class GoTable:
@@ -87,6 +89,7 @@ class GoTable:
     def find_source(self, function: Function, offset: int) -> Source | None:
         """Returns the source of the instruction at an offset, or None for padding and for code linked in from C."""
         inlined = []
+        innermost_line = self._look_up(function.line_table, offset)
         index = self._look_up(function.inline_table, offset)
         while index >= 0:
             name, offset, index = self._read_inlined_call(self._tree_base, function, index)
@@ -98,7 +101,13 @@ class GoTable:
         if file < 0:
             return None
         line = self._look_up(function.line_table, offset)
-        return Source(self._image.read_text(self._files + file), line, tuple(inlined))
+        return Source(self._image.read_text(self._files + file), line, tuple(inlined), innermost_line)
+
+    def list_inline_marks(self, function: Function) -> list[tuple[str, int]]:
+        """Returns the callee and the offset of the mark of each inlined call."""
+        indexes = {index for _, index in self._read_values(function.inline_table) if index >= 0}
+        calls = (self._read_inlined_call(self._tree_base, function, index) for index in sorted(indexes))
+        return [(name, offset) for name, offset, _ in calls]
 
     def _read_function(self, record: int, address: int, size: int) -> Function:
         image = self._image
@@ -115,7 +124,7 @@ class GoTable:
         return Function(image.read_text(self._names + name), address, size, unit, files, lines, inline_table, tree)
 
     def _read_inlined_call(self, tree_base: int, function: Function, index: int) -> tuple[str, int, int]:
-        """Returns the callee, an offset on the calling line, and the caller's index. Raises `LookupError`."""
+        """Returns the callee, the offset of its mark, and the caller's index. Raises `LookupError`."""
         layout = self._layout.inlined_call
         name, offset = self._image.unpack(layout, tree_base + function.inline_tree + index * struct.calcsize(layout))
         caller = self._look_up(function.inline_table, offset)
@@ -138,17 +147,18 @@ class GoTable:
 
     def _look_up(self, table: int, offset: int) -> int:
         """Returns what a pc-value table says about an offset, or -1."""
+        return next((value for end, value in self._read_values(table) if offset < end), -1)
+
+    def _read_values(self, table: int) -> Iterator[tuple[int, int]]:
+        """Yields the end and the value of each range of offsets."""
         if not table:
-            return -1
+            return
         numbers = self._read_varints(self._values + table)
         value, end = -1, 0
-        while end <= offset:
-            zigzag = next(numbers)
-            if zigzag == 0 and end > 0:
-                return -1
+        while (zigzag := next(numbers)) or end == 0:
             value += (zigzag >> 1) ^ -(zigzag & 1)
             end += next(numbers)
-        return value
+            yield end, value
 
     def _read_varints(self, address: int) -> Iterator[int]:
         data = self._image.data

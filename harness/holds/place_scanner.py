@@ -11,7 +11,7 @@ from typing import BinaryIO, NamedTuple
 from iced_x86 import Decoder, Instruction, Mnemonic, OpKind
 
 from splitbrain.harness.holds.elf_image import ElfImage
-from splitbrain.harness.holds.go_table import Function, GoTable
+from splitbrain.harness.holds.go_table import Function, GoTable, Source
 from splitbrain.harness.holds.places import Place, PlaceKind, UnsupportedProgramError
 from splitbrain.harness.holds.scope import is_file_in_scope, is_function_in_scope
 
@@ -68,7 +68,7 @@ class _Scanner:
         if entry is None or not is_file_in_scope(entry.file):
             return []
         code = self._image.read(function.address, function.size)
-        places = [Place(function.name, 0, entry.file, entry.line, PlaceKind.ENTRY)]
+        found = []
         for instruction in Decoder(64, code, ip=function.address):
             mnemonic = instruction.mnemonic
             if mnemonic == Mnemonic.INVALID:
@@ -82,14 +82,30 @@ class _Scanner:
             else:
                 continue
             if sides is not None:
-                places += self._list_places_around(function, instruction, sides)
+                found.append((instruction, sides))
+        places = [Place(function.name, 0, entry.file, entry.line, PlaceKind.ENTRY)]
+        inlined_calls = self._classify_inlined_calls(function) if found else {}
+        for instruction, sides in found:
+            places += self._list_places_around(function, instruction, sides, inlined_calls)
         return [place for place in places if place.offset < len(code) and code[place.offset] != _INT3]
 
-    def _list_places_around(self, function: Function, instruction: Instruction, sides: _Sides) -> list[Place]:
+    def _classify_inlined_calls(self, function: Function) -> dict[Source, _Sides]:
+        """Some compilers attribute the atomic instruction of an inlined `Lock` to the line that calls it."""
+        return {
+            source: sides
+            for callee, offset in self._table.list_inline_marks(function)
+            if (sides := _classify_callee(callee)) and (source := self._table.find_source(function, offset))
+        }
+
+    def _list_places_around(
+        self, function: Function, instruction: Instruction, sides: _Sides, inlined_calls: dict[Source, _Sides]
+    ) -> list[Place]:
         offset = instruction.ip - function.address
         source = self._table.find_source(function, offset)
         if source is None:
             return []
+        if instruction.mnemonic != Mnemonic.CALL:
+            sides = inlined_calls.get(source, sides)
         for callee in source.inlined:
             sides = _classify_callee(callee) or sides
         return [

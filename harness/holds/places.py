@@ -63,9 +63,7 @@ def find_again(stored: Place, places: Collection[Place]) -> list[Place]:
     If the function has changed, nothing tells where the window has moved. All of its places are returned then, so that
     a scenario cannot pass by holding the wrong one.
     """
-    if stored in places:
-        return [stored]
     function = stored.declared_function
-    return sorted(
-        {each for each in places if each.function.startswith(function) and each.declared_function == function}
-    )
+    related = {each for each in places if each.function.startswith(function) and each.declared_function == function}
+    same = {each for each in related if (each.key, each.line, each.kind) == (stored.key, stored.line, stored.kind)}
+    return sorted(same or related)
