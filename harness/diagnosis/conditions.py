@@ -28,6 +28,7 @@ FAULT_PHRASES = {
     POWER: "a power cut",
     "partition": "a partition",
     "pause": "a pause",
+    "hold": "a hold",
 }
 
 

@@ -28,6 +28,7 @@ from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
 from splitbrain.harness.diagnosis.observation import Observation, collect_signatures
 from splitbrain.harness.driver.scenario import default_simulator_parameters
+from splitbrain.harness.failures.held_places import is_hold_with_kill, list_held_places
 from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.trial_planner import TrialPlanner
@@ -257,7 +258,7 @@ class _Experimenter:
     def _run_and_count(self, setup: Setup) -> RunResult:
         start_seconds, label = self._series.elapsed_seconds, self._describe_setup(setup)
         # Without further updates, nodes that have lost data look as if they lagged, and the examination waits long.
-        restarts_nodes = any(FAULT_TYPES[fault.family].kills_nodes for fault in setup.faults)
+        restarts_nodes = any(FAULT_TYPES[each.family].kills_nodes or is_hold_with_kill(each) for each in setup.faults)
         scenario = replace_scenario_fields(
             self._subject.setups.build_scenario(setup),
             out=str(self._scratch_folder),
@@ -305,7 +306,8 @@ class _Experimenter:
                 name = self._subject.setups.name_faults(setup.faults)
                 trial = trials.get(name)
                 if trial is None or (has_failed and not trial.failed):
-                    trial = Trial(name, tuple(fault.id for fault in setup.faults), runs=trial.runs if trial else 0)
+                    ids, places = tuple(fault.id for fault in setup.faults), list_held_places(setup.faults)
+                    trial = Trial(name, ids, runs=trial.runs if trial else 0, places=places)
                 trials[name] = replace(trial, failed=trial.failed + has_failed, runs=trial.runs + 1)
         return trials
 

@@ -3,7 +3,7 @@
 An attempt is one run that stops at its first violation. The first attempt repeats the main suspect episode. But damage
 may show only in a later episode, or need a state that earlier ones have built up. So later attempts add more suspects,
 a heavier load and stand-ins, and end with the run as it was recorded. Then the series begins again, with longer runs
-and the next suspect.
+and the next suspect. If threads were held, one attempt of each series holds only the most suspect places.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from splitbrain.harness.diagnosis.failure import Match
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.episode_names import name_holds
 from splitbrain.harness.failures.episodes import LOAD_BEFORE_FAULTS_NS, Episode, build_repeating_scenario
+from splitbrain.harness.failures.held_places import FEW_PLACES, HeldPlaces
 from splitbrain.harness.failures.incident_load import focus_load_on_incident, intensify_load
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
@@ -92,6 +94,7 @@ def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]
     is_own_cluster = scenario.plan.cluster in CLUSTER_OPENERS
     heavy = intensify_load(usual) if is_own_cluster else usual
     stand_ins = choose_stand_ins(usual.plan, run) if is_own_cluster else []
+    places = HeldPlaces(run)
     for number in itertools.count():
         stretch = 2 if number else 1
         # A heavy load can also hide damage, for example by an early snapshot that replaces it.
@@ -107,6 +110,8 @@ def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]
         series.append(_build_attempt(alternating, suspects[:1], stretch))
         if len(suspects) > FEW_SUSPECTS:
             series.append(_build_attempt(usual, suspects[: MANY_SUSPECTS * (number + 1)], stretch))
+        if holds := places.build_episode(suspects, FEW_PLACES ** (number + 1)):
+            series.insert(0 if places.is_main_suspect(suspects) else 1, _build_attempt(usual, [holds], stretch))
         yield series
 
 
@@ -220,7 +225,8 @@ def _describe_faults(scenario: Scenario) -> str:
     if len(scenario.faults) > MAX_NAMED_FAULTS:
         return f"{format_count(len(scenario.faults), 'fault')} from before the violation"
     has_leader = scenario.plan.has_leader
-    return join_with_and([f"{fault.id} ({describe_fault(fault, has_leader=has_leader)})" for fault in scenario.faults])
+    labels = {fault.id: name_holds(fault) or describe_fault(fault, has_leader=has_leader) for fault in scenario.faults}
+    return join_with_and([f"{fault_id} ({label})" for fault_id, label in labels.items()])
 
 
 def _count_effective_rounds(run_folder: Path) -> int:

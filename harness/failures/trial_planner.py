@@ -4,7 +4,7 @@ The experiment first looks for a *base*: faults with which the failure comes bac
 another: does the failure need this condition? The base alternates with a control that differs only in that condition,
 until `learn_conditions` decides. A control that fails refutes the condition at once, and if its faults are milder, they
 become the base. Settings and kinds of request are first taken away in groups. A group without which the failure stays
-away is halved.
+away is halved. Before any question, the holds of the base are narrowed down to one place (`held_places.py`).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Cond
 from splitbrain.harness.diagnosis.evidence import MIN_RUNS, SIGNIFICANCE_LEVEL, Support, has_failure, learn_conditions
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.failures.trial_setups import TrialSetups
+from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME
 from splitbrain.harness.reports.causes.experiment import Setup
 
 SOFTENED_CONDITIONS = (POWER, KILL, ANY_FAULT)  # the narrowest first
@@ -101,6 +102,7 @@ class TrialPlanner:
         latest = self._select_runs(base)[-MAX_MISSES_IN_A_ROW:]
         if sum(not run.has_failed for run in latest) == MAX_MISSES_IN_A_ROW:
             return
+        yield from (Choice(each, 1) for each in self._setups.narrow_holds(base) if not self._select_runs(each))
         questions = list(self._ask_questions(base))
         for simpler in self._list_simpler_setups(base):
             if not self._select_runs(simpler):
@@ -129,6 +131,8 @@ class TrialPlanner:
             counts = [choice.run_count for choice in self._ask_questions(start)]
             if any_fault and not start.faults:
                 counts.append(1 if self.runs else 2 * MIN_RUNS)  # One failure decides, but is no reason to begin.
+            if HOLD_TYPE_NAME in needed and self._setups.narrow_holds(start):
+                counts.append(2)  # The place is still to be found.
             if counts:
                 controls = [self._setups.soften(start, name) for name in SOFTENED_CONDITIONS]
                 yield Choice(start, max(1, min(counts) - sum(run.setup in controls for run in self.runs)))

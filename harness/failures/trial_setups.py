@@ -20,6 +20,7 @@ from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
+from splitbrain.harness.failures.held_places import HeldPlaces
 from splitbrain.harness.failures.incident_load import focus_load_on_incident
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -54,6 +55,7 @@ class TrialSetups:
         self._scenario = _drop_unrelated_workloads(focus_load_on_incident(scenario, run), violation)
         self._violation = violation
         self._episodes = [] if self.has_failed_before_any_fault else rank_suspect_episodes(scenario, run)
+        self._places = HeldPlaces(run)
         self._recorded_faults = run.faults
         self._steps = list_fault_steps(run)
         # A kill is part of every power cut. A stop runs other code of the store, so the user must have asked for it.
@@ -71,6 +73,9 @@ class TrialSetups:
         plain = [fault for fault in self._list_plain_faults() if fault.family == POWER or not needs_power_cut]
         starts = [self._fit((fault,), short) for fault in plain]
         starts += [self._fit(faults, long) for faults in _list_suspect_combinations(self._episodes)]
+        if holds := self._places.build_episode(self._episodes):
+            position = len(plain) if self._places.is_main_suspect(self._episodes) else len(plain) + 1
+            starts.insert(position, self._fit(holds, long))
         # Repeated faults hasten a failure. Without them, it takes about as long as it did in the failed run.
         usual = max(short, min(self.plan.seconds, LONG_SECONDS * scale, 2 * (self._violation.at_ns or 0) / SECOND))
         without_faults = self._fit((), max(usual, long))
@@ -89,6 +94,9 @@ class TrialSetups:
                 return None
             faults = tuple(_soften_fault(fault, milder_type) for fault in setup.faults)
         return None if faults == setup.faults else replace(setup, faults=faults)
+
+    def narrow_holds(self, setup: Setup) -> list[Setup]:
+        return [replace(setup, faults=faults) for faults in self._places.narrow(setup.faults)]
 
     def build_scenario(self, setup: Setup) -> Scenario:
         settings = {setting.partition("=")[0]: setting for setting in (*self.plan.varied_options, *setup.settings)}
@@ -168,7 +176,9 @@ def _find_most_nodes_down(steps: Sequence[FaultStep]) -> set[str]:
 
 
 def _build_plain_fault(suspect: Fault, family: str, nodes: Collection[str], plan: Plan) -> Fault:
-    fault = replace(_change_type(suspect, family), at=SECOND, until=SECOND + round(max(1.0, plan.time_scale) * SECOND))
+    fault = replace(
+        change_fault_type(suspect, family), at=SECOND, until=SECOND + round(max(1.0, plan.time_scale) * SECOND)
+    )
     if plan.roles:
         return replace(fault, targets=tuple(sorted(nodes)))
     if suspect.family in {KILL, POWER}:
@@ -180,7 +190,7 @@ def _build_plain_fault(suspect: Fault, family: str, nodes: Collection[str], plan
 
 def _soften_fault(fault: Fault, milder_type: str) -> Fault:
     if fault.family in {KILL, POWER} - {milder_type}:
-        return _change_type(fault, milder_type)
+        return change_fault_type(fault, milder_type)
     crashes = parse_crashes_from_fault_parameters(fault.parameters)
     if crashes and fault.kind == POWER and milder_type == KILL:
         kills = [replace(crash, method=f"{KILL} {crash.method.split()[-1]}") for crash in crashes]
@@ -188,6 +198,6 @@ def _soften_fault(fault: Fault, milder_type: str) -> Fault:
     return fault
 
 
-def _change_type(fault: Fault, family: str) -> Fault:
+def change_fault_type(fault: Fault, family: str) -> Fault:
     parameters = {name: value for name, value in fault.parameters.items() if name in TARGET_PARAMETERS}
     return replace(fault, family=family, kind=family, parameters=parameters)

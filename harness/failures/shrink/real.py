@@ -24,8 +24,9 @@ from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, record_failure, unroll_rounds
-from splitbrain.harness.failures.episode_names import name_faults
+from splitbrain.harness.failures.episode_names import name_faults, name_holds
 from splitbrain.harness.failures.episodes import Episode
+from splitbrain.harness.failures.held_places import list_held_places
 from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
@@ -67,6 +68,7 @@ from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 
 MAX_ATTEMPT_SERIES = 4
+NARROWING_CHANCES = 2
 FEW_EPISODES = 2
 # A candidate must fail in this many runs in a row, once few episodes are left. Until then one failure is enough.
 REQUIRED_FAILURES = 2
@@ -155,6 +157,7 @@ def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]
         lines.append(f"settings: {' '.join(plan.varied_options)}")
     if len(scenario.faults) <= MAX_FAULTS_IN_SUMMARY:
         lines += [f"{fault.family}: {describe_fault(fault, has_leader=plan.has_leader)}" for fault in scenario.faults]
+    lines += dict.fromkeys(filter(None, map(name_holds, scenario.faults)))
     if len(unroll_rounds(scenario).faults) > len(scenario.faults):
         lines.append(f"the faults repeat every {scenario.round_ns / SECOND:.1f} s")
     if description := describe_varied_load(plan):
@@ -203,7 +206,18 @@ def _merge_experiments(
     other_violations = (*merged.other_violations, *others)
     if is_refuted or not (says_more or merged.needs):
         merged = replace(measured, observations=merged.observations, setups=merged.setups)
+    elif measured.sufficient_places and not says_more:
+        needs = [clause for clause in merged.sentence.split("; ") if clause.startswith("needs ")]
+        sentence = "; ".join([*needs, measured.sentence])
+        merged = replace(
+            merged, conclusion=measured.conclusion, sentence=sentence, control=measured.control, trials=measured.trials
+        )
     return replace(merged, other_violations=other_violations)
+
+
+def _is_about_as_simple(earlier: Scenario, best: Scenario) -> bool:
+    has_more_places = len(list_held_places(earlier.faults)) > max(1, len(list_held_places(best.faults)))
+    return len(earlier.faults) <= max(FEW_EPISODES, len(best.faults)) and not has_more_places
 
 
 class _FailingCandidate(NamedTuple):
@@ -239,12 +253,14 @@ class _RealShrinker:
         """Brings the failure back, and then removes as much as possible."""
         if not self._accept_first_attempt():
             return
+        self._narrow_holds()
         self._reduce_to_few_episodes()
         if self.best.faults:
             self._accept_first_candidate([real_passes.keep_faults(self.best, [])])
         self._run_passes(
             lambda best: real_passes.remove_episodes(best, self._rank_episodes()),
             lambda best: real_passes.remove_single_faults(best, self._rank_episodes()),
+            real_passes.kill_without_holds,
             lambda best: real_passes.simplify_scripted_faults(best, self._best_run),
             real_passes.reset_varied_settings,
             real_passes.flatten_load,
@@ -294,7 +310,7 @@ class _RealShrinker:
             return
         if faults := self.best.faults:
             name = name_faults(faults, self.best.plan, self._best_run.faults)
-            trial = Trial(name, tuple(fault.id for fault in faults), rate.failed, rate.tried)
+            trial = Trial(name, tuple(fault.id for fault in faults), rate.failed, rate.tried, list_held_places(faults))
             experiment = conclude_experiment(self._control, [trial])
         else:
             experiment = conclude_experiment(self._control, [])
@@ -320,6 +336,12 @@ class _RealShrinker:
                 return True
         return False
 
+    def _narrow_holds(self) -> None:
+        for _ in range(NARROWING_CHANCES):
+            self._tried_digests.clear()
+            while self._accept_first_candidate(real_passes.narrow_holds(self.best, self._best_run), 1):
+                pass
+
     def _reduce_to_few_episodes(self) -> None:
         """This matters more than all other passes, so its candidates get several chances."""
         for _ in range(MAX_ATTEMPT_SERIES):
@@ -342,6 +364,7 @@ class _RealShrinker:
             label = f"candidate {self.candidate_count} ({scenario_size(candidate)})"
             if omitted := set(candidate.plan.omitted_requests).difference(self.best.plan.omitted_requests):
                 label += f" without {format_count(len(omitted), 'kind')} of request"
+            label = ", ".join([label, *dict.fromkeys(filter(None, map(name_holds, candidate.faults)))])
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed = tried = 0
             while failed == tried < required_failures:
@@ -445,11 +468,10 @@ class _RealShrinker:
         """Measures how often the smallest scenario fails in fresh runs.
 
         If it fails too rarely, the shrinker goes back to the previously accepted scenario and measures that. It does
-        not go back to many faults, which would undo the main result.
+        not go back to many faults or to more places, which would undo the main result.
         """
         while True:
-            max_faults = max(FEW_EPISODES, len(self.best.faults))
-            can_go_back = len(self._accepted) > 1 and len(self._accepted[-2].scenario.faults) <= max_faults
+            can_go_back = len(self._accepted) > 1 and _is_about_as_simple(self._accepted[-2].scenario, self.best)
             rate = FailureRate(0, 0)
             try:
                 for rate in self._measure_best():

@@ -7,6 +7,7 @@ setting or omit kinds of request. What the failure needs follows from all of the
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
@@ -18,6 +19,7 @@ from splitbrain.harness.diagnosis.conditions import KILL, POWER, ConditionKind, 
 from splitbrain.harness.diagnosis.evidence import Evidence, Support
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.holds.places import Place
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 from splitbrain.harness.util.stats import fisher_exact_p_value
 from splitbrain.harness.util.text import format_count
@@ -54,6 +56,7 @@ class Trial(msgspec.Struct, frozen=True):
     fault_ids: tuple[str, ...] = ()  # in the failed run
     failed: int = 0  # runs with the same failure
     runs: int = 0  # runs with a verdict on that failure
+    places: tuple[Place, ...] = ()  # to which its holds were restricted
 
     @property
     def counts(self) -> str:
@@ -96,6 +99,10 @@ class Experiment(msgspec.Struct, frozen=True):
         return self.trials[0].fault_ids if self.conclusion == Conclusion.FAULTS_ARE_ENOUGH else ()
 
     @property
+    def sufficient_places(self) -> tuple[Place, ...]:
+        return self.trials[0].places if self.conclusion == Conclusion.FAULTS_ARE_ENOUGH else ()
+
+    @property
     def lines(self) -> list[str]:
         """Returns all that a page or the terminal should say."""
         return self.list_lines_without(ConditionSet())
@@ -123,18 +130,24 @@ def conclude_experiment(
 
     One failure without faults proves that none is needed. A failure with faults proves less, because it might have
     happened anyway. So faults are called enough only if their trial fails significantly more often than the control,
-    or if `evidence`, which includes the runs of the search, shows that some fault is needed.
+    or if `evidence`, which includes the runs of the search, shows that some fault is needed. Of the trials that are
+    enough, one with the fewest held places says most.
     """
     ranked = sorted(
         (trial for trial in trials if trial.runs), key=lambda trial: (_compute_p_value(control, trial), -trial.failed)
     )
-    best = ranked[0] if ranked else Trial()
+
+    def is_enough(trial: Trial) -> bool:
+        is_significant = _compute_p_value(control, trial) <= SIGNIFICANCE_LEVEL
+        return trial.failed > 0 and (is_significant or bool(evidence.conditions.faults))
+
+    ranked.sort(key=lambda trial: len(trial.places) if is_enough(trial) else math.inf)
     clauses = [describe_need(support) for support in evidence.needed]
     if control.failed or has_failed_before_any_fault:
         conclusion = Conclusion.NEEDS_NO_FAULT
         proof = f"{control.counts} without faults" if control.failed else "it came before the run's first fault"
         clauses.append(f"needs no fault: {proof}")
-    elif best.failed and (evidence.conditions.faults or _compute_p_value(control, best) <= SIGNIFICANCE_LEVEL):
+    elif ranked and is_enough(best := ranked[0]):
         conclusion = Conclusion.FAULTS_ARE_ENOUGH
         contrast = "" if evidence.conditions.faults else f", and 0 of {control.runs} without faults"
         clauses.append(f"{best.faults} is enough: {best.counts}{contrast}")

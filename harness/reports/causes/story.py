@@ -16,6 +16,7 @@ import msgspec
 
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.step import Effect, FaultStep
+from splitbrain.harness.reports.causes.holds import SuspectHold, rank_holds
 from splitbrain.harness.reports.causes.incident import (
     Incident,
     Symptom,
@@ -40,6 +41,7 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_TOLD_STEPS = 4
+MAX_TOLD_HOLDS = 2
 MAX_OTHER_FAILURES = 2
 MAX_NAMED_FILES = 2
 
@@ -76,6 +78,7 @@ def tell_story(run: RunFiles) -> Story | None:
         opening = [f"{capitalize_sentence(_write_opening(incident, suspects, told, all_steps), run.nodes)}."]
     observations = list(list_observations(run, incident, window, told, all_steps))
     observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in told[1:]]
+    observations += _observe_holds(rank_holds(incident, suspects, all_steps), told)
     observations.sort(key=lambda observation: observation.at_ns)
     events = [
         *(f"{format_time(at_ns)}: {text}." for at_ns, text in observations),
@@ -89,6 +92,13 @@ def tell_story(run: RunFiles) -> Story | None:
     log_lines = select_log_lines(run, query)
     quotes = pick_quotes(log_lines, query)
     return Story(incident, nodes, window, opening, events, steps, told, start_ns, incident.end_ns, log_lines, quotes)
+
+
+def _observe_holds(holds: Sequence[SuspectHold], told: Sequence[FaultStep]) -> Iterator[Observation]:
+    for each in holds[:MAX_TOLD_HOLDS]:
+        is_told = each.step in told and len(each.step.holds) == 1
+        if each.is_close and not is_told:
+            yield Observation(each.hold.start_ns, each.describe())
 
 
 def _build_log_query(

@@ -54,6 +54,7 @@ HARM_BY_EFFECT = {
     Effect.RESTARTS: Harm.RESTART,
     Effect.CUSTOM: Harm.RESTART,
     Effect.PAUSE: Harm.ABSENCE,
+    Effect.HOLD: Harm.ABSENCE,
     Effect.CUT_OFF: Harm.ABSENCE,
     Effect.ADMIN: Harm.INTERVENTION,
     Effect.CLOCK: Harm.INTERVENTION,
@@ -98,8 +99,9 @@ class Suspects:
         experiment = read_experiment(run.folder) if is_primary else None
         self.needs_no_fault = experiment is not None and experiment.conclusion == Conclusion.NEEDS_NO_FAULT
         self._sufficient_ids = experiment.sufficient_fault_ids if experiment else ()
-        self._victims = _find_victims(run, incident)
-        self._roles = {run.role_of(node) for node in self._victims}
+        self.sufficient_places = experiment.sufficient_places if experiment else ()
+        self.victims = _find_victims(run, incident)
+        self._roles = {run.role_of(node) for node in self.victims}
         self._peers = {node for node in run.nodes if run.role_of(node) in self._roles} | {incident.writer}
         # Without a leader, timestamps may decide which of two updates wins.
         is_leaderless = incident.writer in list_possible_forwarders(run, incident)
@@ -128,7 +130,7 @@ class Suspects:
     def list_earlier(self) -> list[FaultStep]:
         """Returns the steps before the window that may have left a node in a bad state, the latest first."""
         earlier = [step for step in reversed(self._steps) if not self._is_in_window(step)]
-        return [step for step in earlier if step.effect in CLUSTER_WIDE or self._list_disrupted(step) & self._victims]
+        return [step for step in earlier if step.effect in CLUSTER_WIDE or self._list_disrupted(step) & self.victims]
 
     def list_companions(self, first: FaultStep) -> list[FaultStep]:
         """Returns the rest of the story: the final restart, what `first` exposed or came with, and direct hits."""
@@ -150,7 +152,7 @@ class Suspects:
 
     def _list_exposed(self, restart: FaultStep) -> list[FaultStep]:
         """Returns the losses of data after which this is the first restart of a node that went wrong."""
-        nodes = self._victims.intersection(restart.nodes if restart.takes_nodes_down else ())
+        nodes = self.victims.intersection(restart.nodes if restart.takes_nodes_down else ())
         earlier = [step for step in self._steps if step.takes_nodes_down and step.start_ns < restart.start_ns]
         latest = {node: step for step in earlier for node in step.nodes}
         return [step for step in earlier if any(step.lost_files.get(node) and latest[node] is step for node in nodes)]
@@ -165,7 +167,7 @@ class Suspects:
             disrupted.discard(incident.writer)  # It acknowledged the update afterwards.
         # Once an update has arrived, a pause or a partition cannot erase it.
         is_too_mild = at_ns is not None and incident.symptom is Symptom.WRONG_STATE and _rate_harm(step) is Harm.ABSENCE
-        if disrupted & self._victims and not is_too_mild:
+        if disrupted & self.victims and not is_too_mild:
             return Reach.DIRECT
         has_hit_majority = bool(list_unreachable_required_peers(self._run, incident.witness, disrupted))
         if window.arrival_ns is not None and step.start_ns <= window.arrival_ns:
@@ -181,7 +183,7 @@ class Suspects:
 
     def _list_involved(self, at_ns: int) -> set[str]:
         elections = (find_latest_election(self._run, at_ns, role) for role in self._roles)
-        return {*self._victims, self._incident.writer, *(election.node for election in elections if election)}
+        return {*self.victims, self._incident.writer, *(election.node for election in elections if election)}
 
     def _can_matter(self, step: FaultStep) -> bool:
         wrong, end_ns = self._incident.first_wrong, self.window.end_ns
@@ -223,18 +225,20 @@ class Suspects:
         """A mild step is no mere noise if the same fault aimed it at the node that went wrong, and left it in force."""
         if step.effect is Effect.SLOWDOWN:  # Faults hold disks to time their other steps.
             return False
-        is_aimed = not self._victims.isdisjoint(step.nodes) and not set(self._run.nodes) <= set(step.nodes)
+        is_aimed = not self.victims.isdisjoint(step.nodes) and not set(self._run.nodes) <= set(step.nodes)
         return is_aimed and step.fault_id == closest.fault_id and step.spans(closest.start_ns, closest.start_ns)
 
     def _rank_by_closeness(self, reach: Reach, step: FaultStep) -> tuple[Reach, bool, int, Harm]:
         return reach, not self._has_left_a_trace(step), self._measure_distance_ns(step), _rate_harm(step)
 
-    def _rank_in_episode(self, reach: Reach, step: FaultStep) -> tuple[bool, Harm, int, int]:
+    def _rank_in_episode(self, reach: Reach, step: FaultStep) -> tuple[bool, Harm, bool, int, int]:
+        """Holds go last among equals, because chaos adds them to faults that find bugs by themselves."""
         harm = _rate_harm(step)
         if reach is Reach.DIRECT:
             harm = min(harm, ORDINARY_HARM.get(self._incident.symptom, harm))
         has_trace = self._has_left_a_trace(step)
-        return not has_trace, harm, 0 if has_trace else self._measure_distance_ns(step), step.start_ns
+        distance_ns = 0 if has_trace else self._measure_distance_ns(step)
+        return not has_trace, harm, step.effect is Effect.HOLD, distance_ns, step.start_ns
 
     def _measure_distance_ns(self, step: FaultStep) -> int:
         start_ns, end_ns = self.window.focus_ns

@@ -34,7 +34,7 @@ from splitbrain.harness.reports.text.operations import ELLIPSIS, format_operatio
 MAX_DETAIL_LENGTH = 200
 MAX_COUNTEREXAMPLE_MOMENTS = 4
 # These get a column only if the story names them.
-MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.ADMIN})
+MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.ADMIN, Effect.HOLD})
 RECOVERY_LABELS = {Effect.PAUSE: "resumed", Effect.CUT_OFF: "cut ends"}
 UPDATE_CAPTIONS = {"ok": "acknowledged", "info": "unknown"}
 FAILURE_LABELS = {
