@@ -21,11 +21,14 @@ from splitbrain.harness.adapters.catalog import (
     find_and_set_up_adapter,
     find_missing_programs,
 )
-from splitbrain.harness.cluster import Cluster, ClusterError
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
-from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES
+from splitbrain.harness.faults.fault_type import NOT_SIMULATED
+from splitbrain.harness.faults.process.hold import HOLD
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
@@ -65,9 +68,8 @@ def diagnose_machine_support(json: JsonOption = False) -> None:
         _check_program_on_path("chromium", "needed only for Splitbrain's own tests"),
     ]
     for fault_type in SCHEDULABLE_TYPES:
-        checks.append(
-            DoctorCheck(f"sim {fault_type}", works=True, message="works", cluster="sim", fault_type=fault_type)
-        )
+        is_simulated = FAULT_TYPES[fault_type].simulated is not NOT_SIMULATED
+        checks.append(_make_fault_check("sim", fault_type, None if is_simulated else "it needs real nodes"))
     for cluster_type in CLUSTER_OPENERS:
         checks += _check_cluster_and_its_faults(cluster_type, progress)
     checks += [_check_store_installed(name) for name in _list_stores_that_need_packages()]
@@ -120,6 +122,7 @@ def _print_fault_checks(checks: Sequence[DoctorCheck]) -> None:
     for check in checks:
         if not check.works:
             print_plain(f"{check.fault_type} on {check.cluster}: {check.message}")
+    print_plain(f"{HOLD.name} applies only to stores that are written in Go")
 
 
 def _check_program_on_path(name: str, purpose: str) -> DoctorCheck:
@@ -136,9 +139,26 @@ def _check_store_installed(name: str) -> DoctorCheck:
     return DoctorCheck(f"--system {name}", works=not missing, message=message)
 
 
+def _make_fault_check(cluster_type: str, fault_type: str, unsupported_reason: str | None) -> DoctorCheck:
+    return DoctorCheck(
+        f"{cluster_type} {fault_type}",
+        works=unsupported_reason is None,
+        message=unsupported_reason or "works",
+        cluster=cluster_type,
+        fault_type=fault_type,
+    )
+
+
+def _find_unsupported_reason(cluster: RealCluster, fault_type: str) -> str | None:
+    if fault_type == HOLD.name:  # The built-in store is not written in Go, but shows whether nodes can be traced.
+        return cluster.tracer.untraceable_reason(cluster.nodes["n1"].runtime.process_ids())
+    unsupported = cluster.check_fault_support(fault_type)
+    return unsupported.reason if unsupported else None
+
+
 def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter) -> Iterator[DoctorCheck]:
     """Starts a small cluster of the built-in store, and checks whether it supports each type of fault."""
-    cluster: Cluster | None = None
+    cluster: RealCluster | None = None
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         try:
             adapter = find_and_set_up_adapter(
@@ -154,14 +174,7 @@ def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter)
             )
             yield DoctorCheck(f"{cluster_type} cluster", works=True, message="three nodes responded")
             for fault_type in SCHEDULABLE_TYPES:
-                unsupported = cluster.check_fault_support(fault_type)
-                yield DoctorCheck(
-                    f"{cluster_type} {fault_type}",
-                    works=unsupported is None,
-                    message=unsupported.reason if unsupported else "works",
-                    cluster=cluster_type,
-                    fault_type=fault_type,
-                )
+                yield _make_fault_check(cluster_type, fault_type, _find_unsupported_reason(cluster, fault_type))
         except ClusterError as error:
             yield DoctorCheck(f"{cluster_type} cluster", works=False, message=str(error))
         finally:

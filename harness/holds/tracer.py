@@ -28,6 +28,7 @@ from splitbrain.harness.process.rpc_server import format_os_error
 from splitbrain.harness.util.errors import HostError
 
 STALLED_AFTER_SECONDS = 1.0
+DAEMON_EXIT_SECONDS = 3.0
 YAMA_SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
 INVISIBLE_REASON = "the node's processes are not visible on this machine"
 
@@ -122,6 +123,7 @@ class Tracer:
                 self.call_daemon("ping")
             else:
                 self._on_error(ClusterError(str(error)))
+                self.close()  # Nodes cannot even exit while their tracer hangs.
             raise
 
     def claim_exit(self, node: str, *, is_trap: bool) -> bool:
@@ -141,7 +143,13 @@ class Tracer:
         """Acts as the fork server for a daemon that starts nodes, because Yama may let only ancestors trace."""
         exit_reply_id, exit_status = self._ensure_daemon().rpc.expect_reply()
         pid = self.call_daemon("fork", module, exit_reply_id, fds=[control_fd, error_log.fileno(), error_log.fileno()])
-        return pid, lambda: None if exit_status.exception() else exit_status.result()
+
+        def await_exit() -> int | None:
+            with suppress(HostError, TimeoutError):
+                return int(exit_status.result(DAEMON_EXIT_SECONDS))
+            return None
+
+        return pid, await_exit
 
     def _ensure_daemon(self) -> DaemonProcess:
         with self._lock:

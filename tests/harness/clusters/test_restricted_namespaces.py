@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import platform
 from pathlib import Path
 from typing import NoReturn
 
@@ -61,6 +62,8 @@ def test_doctor_succeeds_and_explains_how_to_get_disk_faults(
     status = run_command_line(["doctor", "--json"])
     findings = {finding["what"]: finding for finding in json.loads(capsys.readouterr().out)["findings"]}
     assert status == 0
+    assert findings["local hold"]["works"] == (platform.machine() == "x86_64")
+    assert not findings["sim hold"]["works"]
     for fault_type in ("power", "disk", "stall"):
         assert not findings[f"local {fault_type}"]["works"]
         assert REMEDY in findings[f"local {fault_type}"]["says"]

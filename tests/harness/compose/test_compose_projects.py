@@ -266,6 +266,12 @@ def assert_survives(result: RunResult, *fault_types: str) -> None:
 
 @pytest.mark.thorough
 @needs_root
+def test_static_binary_survives_holds(notes: Path, tmp_path: Path) -> None:
+    assert_survives(run_project(notes / "notes.py", "hold,hold:kill", tmp_path, "SYNC=always"), "hold")
+
+
+@pytest.mark.thorough
+@needs_root
 def test_power_cut_finds_the_missing_fsync_in_a_static_binary(notes: Path, tmp_path: Path) -> None:
     result = run_project(notes / "notes.py", "power:storage", tmp_path)
     assert result.outcome == Outcome.VIOLATION, result.reasons

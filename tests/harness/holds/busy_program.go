@@ -86,6 +86,13 @@ func main() {
 		case "locate":
 			fmt.Printf("%d %d\n", &ticks, &right)
 			continue
+		case "pin":
+			runtime.LockOSThread()
+			fmt.Println(syscall.Gettid(), 0)
+			continue
+		case "rare":
+			rare()
+			continue
 		case "fork":
 			fork()
 		case "vfork":

@@ -1,5 +1,6 @@
 """Traces a real Go program, which must behave as if only its timing had changed."""
 
+import ctypes
 import os
 import platform
 import shutil
@@ -10,16 +11,20 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
+from typing import cast
 
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.holds.breakpoints import INT3, Breakpoints
-from splitbrain.harness.holds.ptrace import read_status
+from splitbrain.harness.holds.ptrace import Request, read_status, seize_thread, send_request
+from splitbrain.harness.holds.tracee import Tracee
 from splitbrain.harness.holds.tracer import Hold, HoldRequest, HoldSession, Tracer
 from splitbrain.harness.process.faketime import ClockBusyError, ProcessClocks
 from splitbrain.harness.process.tree import have_all_stopped
 from tests.support.harness.real_time_polling import wait_until
+
+PTRACE_SETSIGMASK = cast("Request", 0x420B)
 
 pytestmark = [
     pytest.mark.skipif(not shutil.which("go") or platform.machine() != "x86_64", reason="needs Go on x86-64"),
@@ -89,7 +94,7 @@ def program(executable: Path, tmp_path: Path) -> Iterator[Program]:
             program.ask()
             yield program
             run.kill()
-    assert not (tmp_path / "tracer.log").read_text()
+    assert not any(log.read_text() for log in tmp_path.glob("tracer.log"))
     assert not program.errors
 
 
@@ -207,6 +212,41 @@ def test_death_of_the_tracer_kills_the_program_and_explains_its_exit(program: Pr
     program.tracer.close()
     assert isinstance(program.errors[0], ClusterError)
     program.errors.clear()
+
+
+@pytest.mark.parametrize("trap", ["late", "pending"])
+def test_trap_just_before_detaching_never_reaches_the_program(program: Program, trap: str) -> None:
+    """Both cases have a window of microseconds, so the test acts as the daemon and arranges them."""
+    tid, _ = program.ask("pin")
+    places = program.tracer.processes.find_server([program.pid]).places
+    place = min(offset for offset in places if places[offset].function == "main.rare")
+
+    def await_stop() -> tuple[int, int]:
+        _, status = os.waitpid(tid, 0)
+        return os.WSTOPSIG(status), status >> 16
+
+    def set_signal_mask(mask: ctypes.c_uint64) -> None:
+        send_request(PTRACE_SETSIGMASK, tid, ctypes.addressof(mask), ctypes.sizeof(mask))
+
+    with closing(Breakpoints(program.pid)) as breakpoints:
+        tracee = Tracee(program.pid, breakpoints, lambda _place: False)
+        seize_thread(tid)
+        breakpoints.add_places([place])
+        breakpoints.arm(place)
+        program.send("rare")
+        while (stop := await_stop()) != (signal.SIGTRAP, 0):
+            tracee.handle_stop(tid, *stop)
+        if trap == "pending":  # The kernel puts a blocked signal back into the queue.
+            set_signal_mask(ctypes.c_uint64(-1))
+            send_request(Request.INTERRUPT, tid)
+            send_request(Request.CONT, tid, signal.SIGTRAP)
+            stop = await_stop()
+            set_signal_mask(ctypes.c_uint64(0))
+        tracee.detach()
+        tracee.handle_stop(tid, *stop)
+        while tracee.threads:
+            tracee.handle_stop(tid, *await_stop())
+    program.await_progress()
 
 
 def test_reasons_why_holds_are_unsupported(program: Program, tmp_path: Path) -> None:
