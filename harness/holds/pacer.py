@@ -5,6 +5,9 @@ one, the least tried first. The others stay armed, so rare code is caught at its
 
 Each hold is paid for with time in which the process runs freely. What is not paid yet is the *debt*. It is limited,
 because one request can run through hundreds of armed places, and the process would seem to hang.
+
+The *turnaround* is the time until the next update has been both sent and acknowledged. Most holds last a few
+turnarounds: in a shorter one, no request can overtake the thread.
 """
 
 from __future__ import annotations
@@ -16,9 +19,10 @@ from random import Random
 
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-SHORT_HOLD_MS = (2, 50)
+SHORT_HOLD_TURNAROUNDS = (1, 5)
+TURNAROUND_MS = (2, 80)  # The limits keep short holds below the usual election timeouts.
 LONG_HOLD_MS = (50, 500)
-LONG_HOLD_SHARE = 0.1
+LONG_HOLD_SHARE = 0.05
 KILL_HOLD_MS = (100, 300)  # long enough for background threads to make a half-done state durable
 
 HELD_SHARE = 0.5
@@ -35,6 +39,7 @@ class Pacer:
     def __init__(self, tries: Mapping[int, int], seed: int, now_ns: int, *, kills: bool) -> None:
         """`tries` has all places, with the number of earlier holds at each."""
         self.is_stalled = False
+        self.turnaround_ms = 0.0
         self._tries = dict(tries)
         self._kills = kills
         self._rng = Random(seed)  # noqa: S311 - not used for security
@@ -75,6 +80,9 @@ class Pacer:
     def _draw_duration_ns(self) -> int:
         if self._kills:
             low_ms, high_ms = KILL_HOLD_MS
+        elif self._rng.random() < LONG_HOLD_SHARE:
+            low_ms, high_ms = LONG_HOLD_MS
         else:
-            low_ms, high_ms = LONG_HOLD_MS if self._rng.random() < LONG_HOLD_SHARE else SHORT_HOLD_MS
+            turnaround_ms = min(max(self.turnaround_ms, TURNAROUND_MS[0]), TURNAROUND_MS[1])
+            low_ms, high_ms = (round(count * turnaround_ms) for count in SHORT_HOLD_TURNAROUNDS)
         return round(math.exp(self._rng.uniform(math.log(low_ms), math.log(high_ms))) * MILLISECOND)

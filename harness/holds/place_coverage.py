@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import copy
+import math
 import threading
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from enum import StrEnum
 
 import msgspec
 
 from splitbrain.harness.holds.places import Place
+
+MAX_PACKAGE_WEIGHT = 4.0
 
 
 class Situation(StrEnum):
@@ -52,6 +56,11 @@ class PlaceCounts(msgspec.Struct):
         )
 
 
+def _find_package(key: str) -> str:
+    folder, slash, name = key.partition("[")[0].rpartition("/")
+    return folder + slash + name.partition(".")[0]
+
+
 class PlaceCoverage:
     """The counts during one run, which the threads of its faults share."""
 
@@ -60,9 +69,26 @@ class PlaceCoverage:
         self._added = PlaceCounts()
         self._lock = threading.Lock()
 
-    def count_tries(self, situation: Situation, place: Place) -> int:
-        key = place.key
-        return self.earlier.tries.get(situation, {}).get(key, 0) + self._added.tries.get(situation, {}).get(key, 0)
+    def make_try_counter(self, situation: Situation) -> Callable[[Place], int]:
+        """Returns a function that says how often a place counts as tried.
+
+        Tries in small packages count less, so that one large library does not take nearly all holds. Kills are too few
+        for that: each place gets one before any gets two.
+        """
+        with self._lock:
+            earlier, added = self.earlier.tries.get(situation, {}), self._added.tries.setdefault(situation, {})
+            sizes = Counter(map(_find_package, earlier.keys() | added.keys()))
+        largest = max(sizes.values(), default=1)
+        weights = {package: min(MAX_PACKAGE_WEIGHT, math.sqrt(largest / size)) for package, size in sizes.items()}
+
+        def count_tries(place: Place) -> int:
+            key = place.key
+            tries = earlier.get(key, 0) + added.get(key, 0)
+            if situation is Situation.KILL or (key not in earlier and key not in added):
+                return tries
+            return int((tries + 1) / weights.get(_find_package(key), 1.0))  # The 1 orders the first round too.
+
+        return count_tries
 
     def record(self, situation: Situation, reached: Iterable[Place], held: Iterable[Place]) -> None:
         with self._lock:

@@ -180,14 +180,14 @@ class HoldSession:
         self._places: dict[int, Place] = {}
         self._reached: set[Place] = set()
 
-    def poll(self) -> HoldProgress:
+    def poll(self, turnaround_ms: float = 0.0) -> HoldProgress:
         """Returns the news, and attaches to the node's process if necessary. Call it many times per second."""
         if self._trace_id is None:
             with suppress(UnsupportedProgramError):  # The node is down.
                 self._start_trace()
             return HoldProgress()
         is_stalled = time.monotonic() - self._tracer.last_success_at > STALLED_AFTER_SECONDS
-        return self._read_report(self._tracer.call_daemon("poll", self._trace_id, is_stalled))
+        return self._read_report(self._tracer.call_daemon("poll", self._trace_id, is_stalled, turnaround_ms))
 
     def stop(self) -> HoldProgress:
         """Removes all breakpoints, releases a held thread, and returns the last news. May be called twice."""

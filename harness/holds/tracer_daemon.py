@@ -62,9 +62,10 @@ class Trace:
     def _is_active(self) -> bool:
         return bool(self.tracee.threads) and self.tracee.state is not TraceState.DETACHING
 
-    def take_report(self, *, is_stalled: bool = False) -> TraceReport:
+    def take_report(self, *, is_stalled: bool = False, turnaround_ms: float = 0.0) -> TraceReport:
         if self._pacer:
             self._pacer.is_stalled = is_stalled
+            self._pacer.turnaround_ms = turnaround_ms
         report, self._report = self._report, TraceReport()
         report.has_ended = not self._is_active
         return report
@@ -139,8 +140,8 @@ class TracerDaemon(ReapingRpcServer):
                 with suppress(*PROCESS_GONE):
                     return self._start_trace(call.call_id, request)
                 return None
-            case "poll", [trace_id, is_stalled]:
-                return self._traces_by_id[trace_id].take_report(is_stalled=is_stalled)
+            case "poll", [trace_id, is_stalled, turnaround_ms]:
+                return self._traces_by_id[trace_id].take_report(is_stalled=is_stalled, turnaround_ms=turnaround_ms)
             case "stop", [trace_id]:
                 trace = self._traces_by_id.pop(trace_id)
                 trace.stop()

@@ -29,10 +29,10 @@ from splitbrain.harness.util.units import SECOND
 
 # Between these two ages of a search, the share of its time that goes to episodes of holds grows from 0 to the maximum.
 RAMP_SECONDS = (60.0, 180.0)
-MAX_TIME_SHARE = 0.35
+MAX_TIME_SHARE = 0.4
 ACCOMPANY_PROBABILITY = 0.6
 # By variant; the others have 1. Holds at all nodes try most places in a second, and holds with kills fewest.
-WEIGHTS = {"all": 6, KILL_KIND: 5}
+WEIGHTS = {"all": 6, "leader": 3, KILL_KIND: 4}
 ATTEMPTS_TO_TAKE_EFFECT = 3  # A kind without any hold by then is aimed at a role in another language.
 BACKGROUND_TYPES = (MAINTENANCE.name, SNAPSHOT.name, TRANSFER.name)
 FAILOVER_PROBABILITY = 0.25  # Most races need requests, and few are served during an election.

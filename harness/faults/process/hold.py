@@ -11,9 +11,9 @@ A scheduler may delay any thread at any instruction, so a correct store survives
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import partial
 from random import Random
 
 import msgspec
@@ -48,6 +48,7 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 HOLD_MECHANISM = "ptrace, with one-shot breakpoints"
 NO_PLACE_REACHED = "no thread came to a place where it could be held"
 POLL_INTERVAL_SECONDS = 0.03
+TURNAROUND_SAMPLES = 100
 MAX_SEED = 2**31
 HOT_KEY_PROBABILITY = 0.8  # Some races are between different keys.
 
@@ -64,10 +65,11 @@ class _NodeHolds:
             self._situation = Situation.KILL
         self.holds: list[RecordedHold] = []
         self.are_places_gone = False
+        self._turnarounds_ms: deque[float] = deque(maxlen=TURNAROUND_SAMPLES)
         request = HoldRequest(
             kills=self._kills,
             seed=seed,
-            count_tries=partial(ctx.place_coverage.count_tries, self._situation),
+            count_tries=ctx.place_coverage.make_try_counter(self._situation),
             select_places=self._select_places,
         )
         self._session = ctx.tracer.start_holds(
@@ -83,8 +85,13 @@ class _NodeHolds:
         self.are_places_gone = not found
         return found
 
+    def _measure_turnaround_ms(self) -> float:
+        """Returns the lower quartile, because the holds themselves delay updates for much of the time."""
+        self._turnarounds_ms.append(1000 * (self._lifecycle.now_seconds() - self._ctx.newest_update_sent_at()))
+        return sorted(self._turnarounds_ms)[len(self._turnarounds_ms) // 4]
+
     def poll(self) -> None:
-        holds = self._count(self._session.poll())
+        holds = self._count(self._session.poll(self._measure_turnaround_ms()))
         if not holds or not self._kills:
             return
         self._lifecycle.steps.record_holds(self.node.name, holds)

@@ -47,7 +47,7 @@ def test_fault_without_effect_does_not_count_as_covered(plan):
         plan,
         history_file.add_run_to_tried_fault_counts(plan, RUN_RECORD),
         RUN_RECORD,
-        unavailable_types=("memory",),
+        unavailable_types={"memory": "no prlimit"},
     )
     tried = {kind.kind: (kind.tries, kind.total_tries) for kind in coverage.kinds if kind.total_tries}
     assert tried == {"kill:leader": (1, 2)}
