@@ -133,14 +133,14 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
     summaries = []
     for group in report.groups:
         evidence = learn_from_nights(group.signatures, nights)
-        summary = judge_group(_summarize_group(report, group, earlier_campaigns), report.known)
         lines = [support.describe() for support in evidence.needed]
+        summary = judge_group(_summarize_group(report, group, earlier_campaigns, lines), report.known)
         summaries.append(replace(summary, needs=evidence.conditions, evidence=lines))
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
 
 
 def _summarize_group(
-    report: CampaignReport, group: FailureGroup, earlier_campaigns: list[CampaignSummary]
+    report: CampaignReport, group: FailureGroup, earlier_campaigns: list[CampaignSummary], evidence: list[str]
 ) -> GroupSummary:
     example = group.best_bucket.example
     signature, *other_signatures = group.signatures
@@ -177,7 +177,9 @@ def _summarize_group(
         run=_make_path_relative(example.run, report.folder.parent),
         scenario=_make_path_relative(example.scenario, report.folder.parent),
         story=example.story,
-        cause=_describe_cause(example) if example.is_primary else _describe_shared_run(report, group),
+        cause=_describe_cause(example, evidence)
+        if example.is_primary
+        else _describe_shared_run(report, group, evidence),
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,
@@ -202,14 +204,14 @@ def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
     return list(symptoms.values())
 
 
-def _describe_cause(example: FailureExample) -> str:
+def _describe_cause(example: FailureExample, evidence: Sequence[str] = ()) -> str:
     if not example.run:
         return ""
     experiment = read_experiment(Path(example.run))
     lines = experiment.lines if experiment else []
     is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
     if not is_decided and (step := _find_first_start_crash(example) or _read_example_faults(example.run).suspect_step):
-        lines = [*(lines or ["not known"]), f"before it: {step}"]
+        lines = [*(lines or evidence or ["not known"]), f"before it: {step}"]
     return "\n".join(lines)
 
 
@@ -221,11 +223,12 @@ def _find_first_start_crash(example: FailureExample) -> str | None:
     return None
 
 
-def _describe_shared_run(report: CampaignReport, group: FailureGroup) -> str:
+def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: Sequence[str]) -> str:
     """Names the other groups with the same example run. One bug often causes several errors."""
     run = group.best_bucket.example.run
     others = [other.id for other in report.groups if other is not group and other.best_bucket.example.run == run]
-    return f"not known; the same run also shows {join_with_and(others)}" if run and others else ""
+    cause = "; ".join(evidence) or "not known"
+    return f"{cause}; the same run also shows {join_with_and(others)}" if run and others else ""
 
 
 class _ExampleFaults(NamedTuple):

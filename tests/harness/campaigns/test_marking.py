@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns import jobs
+from splitbrain.harness.campaigns import campaign_outcome, jobs
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix, Retention
 from splitbrain.harness.campaigns.failure_groups import GroupSummary, judge_group
@@ -345,3 +345,11 @@ def test_triage_prints_the_whole_message_of_a_symptom(tmp_path, capsys):
     run_night(tmp_path, Run("kill", LOSS, replace(TWO_HOLDERS, evidence="two holders:\nclients 1 and 2")))
     triage(tmp_path)
     assert "clients 1 and 2" in capsys.readouterr().out
+
+
+def test_cause_is_not_called_unknown_beside_what_the_failure_needs(tmp_path, monkeypatch):
+    faults = campaign_outcome._ExampleFaults([], "n1 lost power")
+    monkeypatch.setattr(campaign_outcome, "_read_example_faults", lambda _: faults)
+    (group,) = summarize_failure_groups(run_night(tmp_path, *DECISIVE_RUNS))
+    assert group.cause.splitlines() == [*group.evidence, "before it: n1 lost power"]
+    assert not group.remarks
