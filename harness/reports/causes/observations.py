@@ -248,11 +248,9 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
         return f"leader by {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
     if node in newly_elected:
         return "elected at about that time"
-    if is_claiming and any(
-        own.node == node and own.term < election.term and election.start_ns < own.start_ns <= at_ns
-        for own in list_elections(run)
-    ):
-        return f"seen to lead after {election.node}, but in a lower term"
+    terms = [own.term for own in list_elections(run) if own.node == node and election.start_ns < own.start_ns <= at_ns]
+    if is_claiming and terms:
+        return f"seen to lead after {election.node}, but in {'the same' if election.term in terms else 'a lower'} term"
     if is_claiming:
         return f"deposed; {election.node} led by {format_time(election.start_ns)}"
     if any(claim.contains_time(operation.start_ns) for claim in claims):

@@ -55,6 +55,12 @@ def test_leader_is_not_deposed_by_an_election_in_another_shard(tmp_path):
     assert roles == {"west1": "leader", "east1": "deposed", "east2": "leader"}
 
 
+@pytest.mark.parametrize("term, words", [(2, "a lower"), (3, "the same")])
+def test_node_that_leads_again_without_a_higher_term_is_not_called_deposed(tmp_path, term, words):
+    run = read_sharded_run(tmp_path, [(0, "west1", 1), (1.5, "west2", 3), (2.5, "west1", term)])
+    assert f"west1 (seen to lead after west2, but in {words} term)" in " ".join(tell_story(run).lines)
+
+
 def test_successor_is_found_although_another_shard_has_a_higher_term(tmp_path):
     run = read_sharded_run(tmp_path, FAILOVERS_IN_BOTH)
     assert "west1 (deposed; west2 led by 2.500 s)" in " ".join(tell_story(run).lines)
