@@ -220,7 +220,7 @@ class _Experimenter:
         if earlier and not earlier.setups and earlier.conclusion != Conclusion.UNDECIDED:
             return
         setup = self._choose_next_setup()
-        budget = f"{max(0, self._series.budget_seconds + REPORT_SECONDS):.0f} s"
+        budget = f"{max(0, self._series.budget_seconds - self._series.elapsed_seconds + REPORT_SECONDS):.0f} s"
         if setup:
             self._progress.print_message(f"finding the cause by experiment, in at most {budget}")
         elif seconds := _estimate_seconds(self._planner, self._subject):

@@ -323,6 +323,16 @@ def test_experiment_that_cannot_decide_in_time_does_not_start(store):
     assert 0 < store.seconds <= seconds
 
 
+def test_experiment_states_the_time_that_its_preparation_has_left(store, monkeypatch):
+    def read_slowly(folder):
+        store.seconds += 95
+        return read_run(folder)
+
+    monkeypatch.setattr(experiment, "read_run", read_slowly)
+    store.experiment(store.needing("kill"), 100)
+    assert store.messages[0].endswith("and has 5 s")
+
+
 def test_experiment_on_liveness_needs_time_for_the_whole_wait(store):
     findings = [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads")]
     metadata = read_run(store.folder).metadata | {"findings": findings, "wall_seconds": store.plan.seconds + 150}
