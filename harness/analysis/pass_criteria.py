@@ -38,6 +38,7 @@ from splitbrain.harness.analysis.failover import (
     find_leader_isolation_period,
     isolates_leader,
 )
+from splitbrain.harness.analysis.missed_places import explain_missed_places
 from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, find_slow_recoveries
 from splitbrain.harness.analysis.run_log import (
     RunLog,
@@ -81,6 +82,7 @@ ELECTION_GRACE_NS = 3 * SECOND
 MAX_HARNESS_STALL_NS = 2 * SECOND
 MAX_NAMED_KEYS = 5
 BEFORE_RUN_NS = -1
+STORED_PLACES_CRITERION = "holds at the scenario's places"
 
 ADVICE_LONGER_RUN = "use a longer --time"
 ADVICE_MORE_OPERATIONS = "use a higher --rate or a longer --time"
@@ -109,6 +111,10 @@ def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
     is_control = not log.fault_types and log.baseline_end_ns == log.planned_faults_end_ns
     has_baseline = log.baseline_end_ns and not is_control
     criteria = _criteria_with_baseline(log) if has_baseline else _criteria_without_baseline(log)
+    if log.stored_places:
+        missed = explain_missed_places(log)
+        observed = f"that {missed}" if missed else "evidence"
+        criteria.append(PassCriterion(STORED_PLACES_CRITERION, "evidence", observed, met=missed is None))
     return [*criteria, *_crash_point_criteria(log), *_recovery_criteria(log), *_final_read_criteria(log)]
 
 

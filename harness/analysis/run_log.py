@@ -34,9 +34,11 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
+from splitbrain.harness.faults.process.hold_records import list_held_places
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
 from splitbrain.harness.holds.place_coverage import PlaceCounts
+from splitbrain.harness.holds.places import Place
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.topology import RoleLayout
@@ -103,6 +105,7 @@ class RunLog(msgspec.Struct):
     fault_types: tuple[str, ...] = ()  # The fault types that must each occur at least once for the run to pass.
     # The fault types that `--faults chaos` has left out, and why each does not work here.
     unsupported_fault_types: dict[str, str] = {}
+    stored_places: tuple[Place, ...] = ()  # to which the scenario restricts its holds
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
 
     # The following fields record the operations.
@@ -330,6 +333,7 @@ def create_empty_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[i
         faults_end_ns=faults_end_ns or plan.faults_end_ns,
         planned_faults_end_ns=planned_faults_end_ns,
         fault_types=fault_types,
+        stored_places=list_held_places(faults),
     )
 
 

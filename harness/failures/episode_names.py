@@ -8,15 +8,14 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import SERVING_PHASES, NodePhase
 from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
-from splitbrain.harness.failures.held_places import is_hold_with_kill, list_held_places
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.crashes.records import parse_crashes_from_fault_parameters
+from splitbrain.harness.faults.process.hold_records import describe_places, is_hold_with_kill, list_held_places
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.faults.storage.power import OPT_IN_LABELS
 from splitbrain.harness.util.text import join_with_and
 
-MAX_NAMED_PLACES = 2
 # Other fault types are called by their name and label.
 PHRASES = {
     "kill": "a kill and restart of {nodes}",
@@ -41,8 +40,7 @@ def name_holds(fault: Fault) -> str | None:
     places = list_held_places([fault])
     if not places:
         return None
-    names = list(dict.fromkeys(place.describe() for place in places))
-    where = f"in {join_with_and(names)}" if len(names) <= MAX_NAMED_PLACES else f"at {len(places)} places"
+    where = describe_places(places)
     if is_hold_with_kill(fault):
         return f"killing a node while a thread is held {where}"
     return f"holding a thread {where}"

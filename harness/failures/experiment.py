@@ -28,12 +28,12 @@ from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
 from splitbrain.harness.diagnosis.observation import Observation, collect_signatures
 from splitbrain.harness.driver.scenario import default_simulator_parameters
-from splitbrain.harness.failures.held_places import is_hold_with_kill, list_held_places
 from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.trial_planner import TrialPlanner
 from splitbrain.harness.failures.trial_setups import TrialSetups
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.process.hold_records import is_hold_with_kill, list_held_places
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.failures.episodes import Episode
-from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, KILL_KIND, HoldParameters
+from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, list_held_places
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.holds.places import Place
 from splitbrain.harness.reports.causes.holds import rank_holds
@@ -23,16 +23,6 @@ from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
 
 FEW_PLACES = 4
-
-
-def list_held_places(faults: Iterable[Fault]) -> tuple[Place, ...]:
-    """Returns the places to which the holds among these faults are restricted."""
-    holds = (HoldParameters.from_fault(fault) for fault in faults if fault.family == HOLD_TYPE_NAME)
-    return tuple(sorted({place for hold in holds for place in hold.places or ()}))
-
-
-def is_hold_with_kill(fault: Fault) -> bool:
-    return (fault.family, fault.kind) == (HOLD_TYPE_NAME, KILL_KIND)
 
 
 class HeldPlaces:

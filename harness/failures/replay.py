@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.analysis.pass_criteria import STORED_PLACES_CRITERION, PassCriterion
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.diagnosis.failure import Failure, Match
@@ -45,6 +46,7 @@ from splitbrain.harness.failures.sim_to_real import (
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crashes.records import CrashParameters
+from splitbrain.harness.faults.process.hold_records import list_held_places
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
@@ -329,7 +331,8 @@ def assert_scenario_passes(
     Raises `AssertionError` if:
 
     - a run finds a violation,
-    - the runs do not fit into `seconds`, or
+    - the runs do not fit into `seconds`,
+    - no run held a thread at the scenario's places, or
     - no run tested anything, because in each of them no operation succeeded or no fault took effect.
     """
     __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
@@ -352,6 +355,8 @@ def assert_scenario_passes(
             explanation = result.reasons[0]
     if (run_count := len(series.results)) < times:
         raise AssertionError(f"only {run_count} of {times} runs could be made in {seconds:g} s: allow more time")
+    if list_held_places(scenario.faults):
+        _raise_if_places_were_missed(series.results)
     if missed_points:
         explanation = f"no node reached {join_with_and([f'`{point}`' for point in sorted(missed_points)])}"
     if not has_tested_anything:
@@ -360,6 +365,19 @@ def assert_scenario_passes(
         # The node never reached the system call at which the scenario crashes it. This is only a warning, because a bug
         # fix may have removed that call.
         warnings.warn(escape_for_terminal(f"{file.name}: {explanation} in any of {times} runs"), stacklevel=1)
+
+
+def _raise_if_places_were_missed(results: list[RunResult]) -> None:
+    __tracebackhide__ = True
+    observed = "none"
+    for result in results:
+        stored = decode_json_file(Path(result.run, "run.json"), dict[str, Any])["floors"]
+        for criterion in msgspec.convert(stored, list[PassCriterion]):
+            if criterion.name == STORED_PLACES_CRITERION:
+                if criterion.met:
+                    return
+                observed = criterion.observed
+    raise AssertionError(escape_for_terminal(f"no run had {STORED_PLACES_CRITERION}: observed {observed}"))
 
 
 def _raise_if_run_failed(result: RunResult, run_label: str) -> None:

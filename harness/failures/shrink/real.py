@@ -26,7 +26,6 @@ from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, record_failure, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults, name_holds
 from splitbrain.harness.failures.episodes import Episode
-from splitbrain.harness.failures.held_places import list_held_places
 from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
@@ -46,6 +45,7 @@ from splitbrain.harness.failures.suspect_faults import (
     rank_suspect_episodes,
 )
 from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.process.hold_records import list_held_places
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,

@@ -13,7 +13,7 @@ from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
 from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
-from splitbrain.harness.failures.held_places import HeldPlaces, is_hold_with_kill
+from splitbrain.harness.failures.held_places import HeldPlaces
 from splitbrain.harness.failures.scripted_faults import (
     generate_simpler_crash_faults,
     has_scripted_faults,
@@ -22,6 +22,7 @@ from splitbrain.harness.failures.scripted_faults import (
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields, restrict_scenario_to_nodes
 from splitbrain.harness.failures.trial_setups import change_fault_type
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.process.hold_records import is_hold_with_kill
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, LeaderExchange, split_round_from_id
 from splitbrain.harness.outcome import Check

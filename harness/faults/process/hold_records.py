@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated
 
 import msgspec
@@ -10,10 +10,12 @@ import msgspec
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults.fault_type import InvalidParameter
 from splitbrain.harness.holds.places import Place
+from splitbrain.harness.util.text import join_with_and
 
 HOLD_TYPE_NAME = "hold"
 RESUME_KIND, KILL_KIND = "resume", "kill"
 HOLD_WITH_KILL = f"{HOLD_TYPE_NAME}:{KILL_KIND}"
+MAX_NAMED_PLACES = 2
 EXPECTED_VALUES = {
     "seed": "a whole number",
     "hot_key": "true or false",
@@ -43,3 +45,19 @@ def find_invalid_hold_parameters(fault: Fault) -> Iterator[InvalidParameter]:
             msgspec.convert({name: fault.parameters[name]}, HoldParameters)
         except msgspec.ValidationError:
             yield InvalidParameter(name, fault.parameters[name], EXPECTED_VALUES[name])
+
+
+def list_held_places(faults: Iterable[Fault]) -> tuple[Place, ...]:
+    """Returns the places to which the holds among these faults are restricted."""
+    holds = (HoldParameters.from_fault(fault) for fault in faults if fault.family == HOLD_TYPE_NAME)
+    return tuple(sorted({place for hold in holds for place in hold.places or ()}))
+
+
+def is_hold_with_kill(fault: Fault) -> bool:
+    return (fault.family, fault.kind) == (HOLD_TYPE_NAME, KILL_KIND)
+
+
+def describe_places(places: Sequence[Place]) -> str:
+    """Returns a phrase such as "in `store.Apply` (store.go:212)", or "at 40 places"."""
+    names = list(dict.fromkeys(place.describe() for place in places))
+    return f"in {join_with_and(names)}" if len(names) <= MAX_NAMED_PLACES else f"at {len(places)} places"

@@ -3,13 +3,16 @@
 import itertools
 import json
 import shutil
+from contextlib import nullcontext
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.cluster import Fault
+from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import identify
@@ -17,11 +20,11 @@ from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
-from splitbrain.harness.failures import experiment
-from splitbrain.harness.failures.held_places import list_held_places
+from splitbrain.harness.failures import experiment, replay
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.shrink import real
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.process.hold_records import list_held_places
 from splitbrain.harness.faults.recording.recorder import StepStart
 from splitbrain.harness.faults.step import Effect, RecordedHold
 from splitbrain.harness.holds.places import Place, PlaceKind
@@ -134,3 +137,31 @@ def test_shrink_keeps_one_place_and_adds_it_to_the_report(failed_run, fail_if):
 def test_shrink_names_no_place_if_a_plain_kill_is_enough(failed_run, fail_if, faults):
     fail_if(lambda faults: any(fault.kind == "kill" for fault in faults))
     assert [fault.family for fault in shrink(failed_run, replace(SCENARIO, faults=faults)).faults] == ["kill"]
+
+
+@pytest.mark.parametrize(
+    "stored, held, unsupported, message",
+    [
+        pytest.param(PLACES[:1], [replace(PLACES[0], offset=99, line=7)], {}, None, id="moved"),
+        pytest.param(PLACES, PLACES[:1], {}, None, id="not narrowed"),
+        pytest.param(PLACES[:1], [], {}, "store.F0", id="gone"),
+        pytest.param(PLACES[:2], PLACES[:1], {}, "store.F1", id="one of two is gone"),
+        pytest.param(PLACES, [], {"hold": "tracing is forbidden"}, "tracing is forbidden", id="unsupported"),
+    ],
+)
+def test_kept_scenario_does_not_pass_by_its_kill_alone(failed_run, monkeypatch, stored, held, unsupported, message):
+    def run_scenario(scenario, *_, **__):
+        log = create_empty_run_log(scenario.plan, scenario.faults)
+        log.replace_schedule(scenario.faults, unsupported)
+        evidence = {"holds": msgspec.to_builtins([RecordedHold(place, 0, 1) for place in held])}
+        log.fault_steps.append(FaultProgress(HOLD.id, FaultPhase.STEP, SECOND, {}, evidence))
+        (failed_run / "run.json").write_bytes(msgspec.json.encode({"floors": evaluate_pass_criteria(log)}))
+        result = make_run_result(scenario.plan, Outcome.INCONCLUSIVE, ["a reason"])
+        return replace(result, run=str(failed_run), operations={"ok": 1})
+
+    monkeypatch.setattr(replay, "run_scenario", run_scenario)
+    hold = replace(HOLD, parameters=ORDER | {"places": msgspec.to_builtins(stored)})
+    file = failed_run.with_name("kept.json")
+    file.write_bytes(encode_scenario(replace(SCENARIO, faults=(hold, KILL))))
+    with pytest.raises(AssertionError, match=message) if message else nullcontext():
+        replay.assert_scenario_passes(file, 2, file.parent)
