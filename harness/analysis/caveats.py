@@ -20,6 +20,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
+from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.util.text import format_count, join_with_and
 
 
@@ -80,8 +81,8 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:
-    if log.unsupported_fault_types:
-        yield f"not tested: {join_with_and(list(log.unsupported_fault_types))} faults, which do not work here"
+    if types := [name for name, reason in log.unsupported_fault_types.items() if not is_other_language(reason)]:
+        yield f"not tested: {join_with_and(types)} faults, which do not work here"
     if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
         yield f"not tested, to get past earlier failures: {avoided.describe()}"
     if not log.plan.scheduled_faults:

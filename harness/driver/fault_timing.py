@@ -20,7 +20,7 @@ from splitbrain.harness.analysis.pass_criteria import has_missing_aimed_fault
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, OUTAGE_TYPES, can_faults_overlap
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, can_faults_overlap
 from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
@@ -140,10 +140,12 @@ class FaultTiming:
         time.
         """
         log = self._log
-        if not log.plan.roles or fault.family not in OUTAGE_TYPES:
+        if not log.plan.roles or not FAULT_TYPES[fault.family].can_cause_outage:
             return False
         role = log.role_of_fault(fault)
-        outages = [other for other in log.schedule if other.id in unrecovered and other.family in OUTAGE_TYPES]
+        outages = [
+            other for other in log.schedule if other.id in unrecovered and FAULT_TYPES[other.family].can_cause_outage
+        ]
         return role.limits_outages and role in map(log.role_of_fault, outages)
 
     def _paces_faults(self) -> bool:

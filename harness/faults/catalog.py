@@ -95,12 +95,6 @@ NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() 
 
 DATA_LOSING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.needs_durable_store)
 
-OUTAGE_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.can_cause_outage)
-"""Faults of these types can take nodes down.
-
-They must respect `at_most_down`, the adapter's limit on how many nodes of one group (role) may be down at once.
-"""
-
 LEADERLESS_KIND_NAMES = {"isolate-leader": "isolate", "leaders-apart": "partial", "slow-leader": "slow-one"}
 """Maps fault subtypes whose names mention a leader to the names that reports show for a leaderless store."""
 

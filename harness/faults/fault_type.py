@@ -275,6 +275,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def can_cause_outage(self) -> bool:
+        """Returns whether the fault must respect `at_most_down`, a role's limit on the nodes that are down at once."""
         return self.kills_nodes or self.pauses_nodes or self.fails_disks or self.wipes_nodes
 
     @property

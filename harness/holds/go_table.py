@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from splitbrain.harness.holds.elf_image import ElfImage
-from splitbrain.harness.holds.places import UnsupportedProgramError
+from splitbrain.harness.holds.places import NOT_GO, UnsupportedProgramError
 
 
 class _Layout(NamedTuple):
@@ -189,4 +189,4 @@ def _find_table(image: ElfImage) -> tuple[int, _Layout, tuple[int, ...]]:
             return header, layout, image.unpack(f"<{_MODULEDATA_WORDS}Q", moduledata)
     if any(address % 16 == 0 for address in image.find_all(_BUILD_INFO_MAGIC)):
         raise UnsupportedProgramError("its function table has an unknown format; Go 1.16 or later is needed")
-    raise UnsupportedProgramError("it is not a Go program")
+    raise UnsupportedProgramError(NOT_GO)

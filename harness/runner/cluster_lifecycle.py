@@ -29,6 +29,7 @@ from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
@@ -232,9 +233,10 @@ def _drop_unsupported_chaos_faults(
     if not unsupported_faults:
         return
     for unsupported in unsupported_faults:
-        progress.print_message(
-            f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
-        )
+        if not is_other_language(unsupported.reason):
+            progress.print_message(
+                f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
+            )
     unsupported_types = {unsupported.fault: unsupported.reason for unsupported in unsupported_faults}
     faults = log.schedule
     if search_history is not None:

@@ -69,8 +69,6 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     excluded.update(unavailable_types, (name[1:] for name in plan.faults if name.startswith("-")))
     if not plan.other_build:
         excluded.add(VERSION.name)
-    if f"-{PAUSE.name}" in plan.faults and HOLD.name not in plan.custom_faults and HOLD_WITH_KILL not in plan.faults:
-        excluded.add(HOLD.name)  # A thread that is held with a lock can pause its whole node.
     return excluded
 
 
@@ -96,8 +94,11 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
     if REQUEST.name in kinds_by_type and REQUEST.name not in plan.custom_faults:
         # A disconnect must hit the right moment of a request, so it needs more tries than the other kinds.
         kinds_by_type[REQUEST.name] += [f"{REQUEST.name}:{RequestFaultKind.DISCONNECT}"] * 2
-    if HOLD.name in kinds_by_type and HOLD.name not in plan.custom_faults and KILL.name not in excluded:
-        kinds_by_type[HOLD.name].append(HOLD_WITH_KILL)
+    if HOLD.name in kinds_by_type and HOLD.name not in plan.custom_faults:
+        if f"-{PAUSE.name}" in plan.faults:  # A thread that is held with a lock can pause its whole node.
+            del kinds_by_type[HOLD.name]
+        elif KILL.name not in excluded:
+            kinds_by_type[HOLD.name].append(HOLD_WITH_KILL)
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader

@@ -21,6 +21,7 @@ from splitbrain.harness.faults.admin.maintenance import MAINTENANCE
 from splitbrain.harness.faults.admin.snapshot import SNAPSHOT
 from splitbrain.harness.faults.admin.transfer import TRANSFER
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.fault_type import copy_fault_without_parameters
 from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, KILL_KIND
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, find_role_targeted_by_fault
@@ -33,7 +34,6 @@ MAX_TIME_SHARE = 0.4
 ACCOMPANY_PROBABILITY = 0.6
 # By variant; the others have 1. Holds at all nodes try most places in a second, and holds with kills fewest.
 WEIGHTS = {"all": 6, "leader": 3, KILL_KIND: 4}
-ATTEMPTS_TO_TAKE_EFFECT = 3  # A kind without any hold by then is aimed at a role in another language.
 BACKGROUND_TYPES = (MAINTENANCE.name, SNAPSHOT.name, TRANSFER.name)
 FAILOVER_PROBABILITY = 0.25  # Most races need requests, and few are served during an election.
 FINAL_KILL_PROBABILITY = 0.6
@@ -50,7 +50,7 @@ class HoldPlanner:
         self._rng = Random(f"{plan.seed}/nemesis/holds")  # noqa: S311 - not used for security
         self.other_kinds = dict(kinds_by_type)
         kinds = () if HOLD_TYPE_NAME in plan.custom_faults else self.other_kinds.pop(HOLD_TYPE_NAME, ())
-        self._kinds = [kind for kind in kinds if not _is_futile(history.kinds.get(kind, FaultKindStats()))] or kinds
+        self._weights = {kind: _weigh(kind, history.kinds.get(kind, FaultKindStats())) for kind in kinds}
         self._earlier_seconds = history.totals.seconds
         # As if a part of an episode had been played, so that even short runs get their share on average.
         self._used_seconds = self._rng.uniform(0.0, 6.0) * plan.time_scale
@@ -59,10 +59,10 @@ class HoldPlanner:
         start, end = RAMP_SECONDS
         maturity = min(1.0, (self._earlier_seconds + planned_seconds - start) / (end - start))
         is_behind = self._used_seconds < maturity * MAX_TIME_SHARE * planned_seconds
-        return bool(self._kinds) and (is_behind or not self.other_kinds)
+        return bool(self._weights) and (is_behind or not self.other_kinds)
 
     def plan_episode(self, start_ns: int) -> list[Fault]:
-        hold = self._draw_hold(self._kinds, start_ns)
+        hold = self._draw_hold(list(self._weights), start_ns)
         faults = [hold]
         if hold.kind != KILL_KIND and self._can_overlap(hold):
             faults += self._plan_stimulus(
@@ -74,15 +74,15 @@ class HoldPlanner:
         return faults
 
     def accompany(self, mixture: Sequence[Fault], start_ns: int) -> list[Fault]:
-        """Returns the holds that last as long as the mixture, if it gets any."""
-        kinds = [kind for kind in self._kinds if not kind.endswith(f":{KILL_KIND}")]
+        """Returns the holds that last as long as the mixture, if it gets any. They leave its load as it is."""
+        kinds = [kind for kind in self._weights if not kind.endswith(f":{KILL_KIND}")]
         if not kinds or not mixture or self._rng.random() >= ACCOMPANY_PROBABILITY:
             return []
-        hold = self._draw_hold(kinds, start_ns)
+        hold = copy_fault_without_parameters(self._draw_hold(kinds, start_ns), "hot_key")
         return [replace(hold, until=_find_end_ns(mixture))] if self._can_overlap(hold) else []
 
     def _draw_hold(self, kinds: Sequence[str], start_ns: int) -> Fault:
-        (kind,) = self._rng.choices(kinds, [WEIGHTS.get(kind.rpartition(":")[2], 1) for kind in kinds])
+        (kind,) = self._rng.choices(kinds, [self._weights[kind] for kind in kinds])
         return self._build(kind, start_ns, self._rng)
 
     def _can_overlap(self, hold: Fault) -> bool:
@@ -107,8 +107,10 @@ class HoldPlanner:
         return []
 
 
-def _is_futile(stats: FaultKindStats) -> bool:
-    return stats.attempts >= ATTEMPTS_TO_TAKE_EFFECT and not stats.tries
+def _weigh(kind: str, stats: FaultKindStats) -> float:
+    """A kind that has never taken effect becomes rarer, since it may be aimed at a role in another language."""
+    weight = WEIGHTS.get(kind.rpartition(":")[2], 1)
+    return weight if stats.tries else weight / (1 + stats.attempts)
 
 
 def _find_end_ns(faults: Sequence[Fault]) -> int:

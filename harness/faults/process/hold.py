@@ -124,6 +124,7 @@ def _run_real_holds(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     parameters = HoldParameters.from_fault(lifecycle.fault)
     nodes = [ctx.nodes[name] for name in targets.nodes]
     traced: list[_NodeHolds] = []
+    has_taken_effect = False
     cleanup = ExitStack()
     with lifecycle.heal_on_exit(cleanup.close):
         for index, node in enumerate(nodes):
@@ -133,22 +134,27 @@ def _run_real_holds(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         while not lifecycle.wait_for_heal_request(POLL_INTERVAL_SECONDS):
             for each in traced:
                 each.poll()
+            has_taken_effect = has_taken_effect or _report_first_hold(lifecycle, traced)
             if parameters.places and all(each.are_places_gone for each in traced):
                 raise ClusterError(_describe_gone_places(parameters.places))
-    places = sorted({hold.place for each in traced for hold in each.holds})
-    if not places:
+    if not has_taken_effect and not _report_first_hold(lifecycle, traced):
         reason = _find_unsupported_reason(ctx, [node for node in nodes if node.is_serving]) or NO_PLACE_REACHED
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
     if parameters.places is None:
+        places = sorted({hold.place for each in traced for hold in each.holds})
         lifecycle.resolved["parameters"] = {"places": msgspec.to_builtins(places)}
-    counts = {each.node.name: len(each.holds) for each in traced}
-    lifecycle.report_phase(FaultPhase.TOOK_EFFECT, hold_counts=counts, place_count=len(places))
-    lifecycle.resolved.pop("parameters", None)  # too long to repeat in each record
     # After holds without kills, a node that is down is another fault's matter.
-    wait_until_nodes_serve_again(
-        lifecycle, [each for each in nodes if each.is_serving or lifecycle.fault.kind == KILL_KIND]
-    )
+    awaited = [node for node in nodes if node.is_serving or lifecycle.fault.kind == KILL_KIND]
+    wait_until_nodes_serve_again(lifecycle, awaited, hold_counts={each.node.name: len(each.holds) for each in traced})
+
+
+def _report_first_hold(lifecycle: FaultLifecycle, traced: Sequence[_NodeHolds]) -> bool:
+    """Returns False if there has been none yet."""
+    held = {each.node.name: each.holds[0].place.describe() for each in traced if each.holds}
+    if held:
+        lifecycle.report_phase(FaultPhase.TOOK_EFFECT, first_held=held)
+    return bool(held)
 
 
 def _describe_gone_places(places: Sequence[Place]) -> str:

@@ -21,7 +21,6 @@ from splitbrain.harness.faults.admin.members import MEMBERS, SHRINK
 from splitbrain.harness.faults.catalog import (
     DATA_LOSING_TYPES,
     FAULT_TYPES,
-    OUTAGE_TYPES,
     list_all_fault_variants,
     list_default_fault_variants,
 )
@@ -265,7 +264,7 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
         return _find_obstacle_to_compound_fault(kind, role)
     is_rolling = FAULT_TYPES[fault_type].rolling
     down_count = 1 if is_rolling else _predict_effect(fault_type, kind, aim, topology).node_count
-    if fault_type in OUTAGE_TYPES and down_count > role.max_nodes_down:
+    if definition.can_cause_outage and down_count > role.max_nodes_down:
         return _describe_outage_limit(role)
     return None
 

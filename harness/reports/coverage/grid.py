@@ -166,7 +166,8 @@ class CoverageMap(msgspec.Struct, frozen=True):
         share = min(shares, default=0.0)
         if share < 0.5:
             return SearchDepth.BEGUN
-        if share == 1 and not self.untried_file_damage and not self.untried_requests:
+        has_untried_places = self.places is not None and self.places.held < self.places.reached
+        if share == 1 and not self.untried_file_damage and not self.untried_requests and not has_untried_places:
             return SearchDepth.COMPLETE
         return SearchDepth.PARTIAL
 

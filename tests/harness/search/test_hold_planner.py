@@ -50,6 +50,7 @@ def test_mature_search_holds_threads_during_maintenance_snapshots_and_failovers(
         (make_plan(avoided=(("faults", "restart"),)), {"resume"}),
         (make_plan(avoided=(("faults", "hold"),)), set()),
         (make_plan("-pause"), set()),
+        (make_plan("-pause", "hold:kill"), {"kill"}),
     ],
 )
 def test_holds_respect_what_the_run_does_without(plan, kinds):

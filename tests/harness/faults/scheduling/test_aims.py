@@ -27,7 +27,7 @@ from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import OUTAGE_TYPES, describe_fault, list_links_affected_by_fault
+from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault, list_links_affected_by_fault
 from splitbrain.harness.faults.scheduling.aims import expand_fault_name_per_target
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
@@ -109,7 +109,8 @@ def test_chaos_hits_every_role_with_valid_faults_that_respect_outage_limits(topo
     assert list(find_scenario_problems(scenario)) == []
     assert {fault.parameters.get("role") for fault in scenario.faults} >= {role.name for role in topology.roles}
     for fault in scenario.faults:
-        if fault.parameters.get("role") == "volume" and fault.family in OUTAGE_TYPES - {"restart"}:
+        is_outage = FAULT_TYPES[fault.family].can_cause_outage and fault.family != "restart"
+        if fault.parameters.get("role") == "volume" and is_outage:
             assert len(fault.targets) == 1
             assert fault.family != "crash" or fault.parameters["spares_majority"]
         assert fault.family != "compound" or fault.parameters["role"] != "volume"
