@@ -30,9 +30,14 @@ class GoProcessFinder:
         self._lock = threading.Lock()
 
     def find_server(self, pids: Collection[int]) -> GoProcess:
-        """Returns the Go process with the most sockets. Raises `UnsupportedProgramError` if there is none."""
+        """Returns the process with the most sockets. Raises `UnsupportedProgramError` unless it has places.
+
+        No other process will do: holds in an exporter or a wrapper would test nothing of the store.
+        """
+        socket_counts = {pid: _count_sockets(pid) for pid in pids}
+        most_sockets = max(socket_counts.values(), default=0)
         reasons = []
-        for pid in sorted(pids, key=lambda pid: (_count_sockets(pid), pid), reverse=True):
+        for pid in sorted((pid for pid in pids if socket_counts[pid] == most_sockets), reverse=True):
             try:
                 return self._inspect(pid)
             except (FileNotFoundError, ProcessLookupError):

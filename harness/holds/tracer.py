@@ -183,7 +183,8 @@ class HoldSession:
     def poll(self, turnaround_ms: float = 0.0) -> HoldProgress:
         """Returns the news, and attaches to the node's process if necessary. Call it many times per second."""
         if self._trace_id is None:
-            with suppress(UnsupportedProgramError):  # The node is down.
+            # The node may be down, or dying. A failure of the daemon has gone to `on_error`.
+            with suppress(UnsupportedProgramError, HostError):
                 self._start_trace()
             return HoldProgress()
         is_stalled = time.monotonic() - self._tracer.last_success_at > STALLED_AFTER_SECONDS

@@ -5,6 +5,7 @@ import os
 import platform
 import shutil
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -250,12 +251,15 @@ def test_trap_just_before_detaching_never_reaches_the_program(program: Program, 
 
 
 def test_reasons_why_holds_are_unsupported(program: Program, tmp_path: Path) -> None:
-    assert "not a Go program" in str(program.tracer.unsupported_reason([os.getpid()]))
+    with socket.socket():  # Now this process looks like the server, and the Go program like its helper.
+        assert "not a Go program" in str(program.tracer.unsupported_reason([os.getpid(), program.pid]))
     assert "not visible" in str(program.tracer.unsupported_reason([]))
-    assert program.tracer.unsupported_reason([os.getpid(), program.pid]) is None
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as wrapper:
+        assert program.tracer.unsupported_reason([wrapper.pid, program.pid]) is None
     await_hold(program.start_holds("main.tick"))
     with closing(Tracer(tmp_path / "tracer.log", program.errors.append)) as second_tracer:
         assert "cannot be traced" in str(second_tracer.unsupported_reason([program.pid]))
+        assert not second_tracer.start_holds(lambda: [program.pid], HoldRequest(kills=False, seed=1)).poll().holds
 
 
 @pytest.mark.parametrize("rounds", [30, pytest.param(1500, marks=pytest.mark.thorough)])
