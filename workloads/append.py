@@ -43,6 +43,7 @@ APPEND = Workload(
     generator=AppendGenerator,
     update="append",
     adapter_methods={"read": "elements"},
+    is_flexible=True,
 )
 
 SESSIONS = replace(

@@ -1,4 +1,4 @@
-"""Lists the built-in workloads by name."""
+"""Lists the built-in workloads by name, and those that run by default."""
 
 from __future__ import annotations
 
@@ -31,3 +31,20 @@ WORKLOADS: dict[str, Workload] = {
     )
 }
 BUILT_IN_WORKLOADS = tuple(WORKLOADS.values())
+# By default, a run takes the first workload of each group that the store's adapter supports.
+DEFAULT_WORKLOAD_GROUPS = (
+    (REGISTER, READ_WRITE),
+    (APPEND, SET),
+    (TXN_LIST_APPEND,),
+    (BANK,),
+    (WORK_QUEUE, QUEUE),
+    (STACK,),
+    (FENCED_LOCK, REENTRANT_LOCK, OWNED_LOCK, LOCK),
+    (COUNTER,),
+    (ELEMENT_SET,),
+    (UNIQUE_IDS,),
+    (LEASE,),
+    (EXPIRY,),
+    (ORDERED,),
+    (KV, STRINGS),
+)

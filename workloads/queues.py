@@ -113,6 +113,7 @@ KAFKA = replace(
     returns_value=frozenset({"send", "poll"}),
     final_arguments=lambda _: (FIRST_OFFSET,),
     adapter_scripts=(),
+    checks_order=False,
 )
 
 STACK = Workload(
@@ -149,6 +150,7 @@ WORK_QUEUE = replace(
             ("receive", None, lambda element, _earlier: element is not None),
         ),
     ),
+    checks_order=False,
 )
 
 UNORDERED_WORK_QUEUE = replace(

@@ -115,6 +115,7 @@ REGISTER = Workload(
         CAS_ON_MISSING_KEY: "compare-and-set on a key that does not exist, which must fail",
     },
     classify=lambda f, argument: (CAS_ON_MISSING_KEY,) if is_cas_on_missing_key(f, argument) else (),
+    is_flexible=True,
 )
 
 LIN_KV = replace(
@@ -167,6 +168,7 @@ KV = replace(
     request_kinds={**REGISTER.request_kinds, "delete": "delete a key"},
     generator=lambda seed: RegisterGenerator(seed, "kv", "k", active=20, uses=100, writes=0.25, deletes=0.12),
     adapter_scripts=((("write", 1, ANY_SUCCESS), ("delete", None, ANY_SUCCESS), ("read", None, None)),),
+    has_ambiguous_reads=True,
 )
 
 PAIR = replace(

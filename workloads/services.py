@@ -52,6 +52,7 @@ UNIQUE_IDS = Workload(
             ("generate", None, _differs_from_earlier_results),
         ),
     ),
+    checks_order=False,
 )
 
 ECHO = replace(

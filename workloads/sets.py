@@ -96,6 +96,8 @@ SET = Workload(
     value=lambda number: -number,
     adapter_methods={"read": "members"},
     adapter_scripts=G_SET.adapter_scripts,
+    is_flexible=True,
+    linearizability_model="grow-only-set",
 )
 
 

@@ -56,6 +56,7 @@ STRINGS = Workload(
     adapter_methods={"get": "read", "put": "write"},
     final="get",
     returns_value=frozenset({"get"}),
+    has_ambiguous_reads=True,
 )
 
 BIG = replace(

@@ -155,6 +155,7 @@ TXN_LIST_APPEND = Workload(
             ("transact", [["r", "", None], ["append", "", 3], ["r", "", None]], [[1, 2], [1, 2, 3]]),
         ),
     ),
+    is_flexible=True,
 )
 
 TXN_RW_REGISTER = replace(
@@ -182,6 +183,7 @@ LONG_FORK = replace(
     final_arguments=lambda transactions: build_transactions_reading_all_keys(
         make_long_fork_key_names(list_key_prefixes_in_transactions(transactions))
     ),
+    linearizability_model="rw-register",
 )
 
 MULTI = replace(
@@ -196,4 +198,5 @@ MULTI = replace(
         build_read_micro_ops(make_key_names_for_two_key_txn(group))
         for group in list_key_prefixes_in_transactions(transactions)
     ],
+    is_flexible=False,
 )

@@ -109,6 +109,16 @@ class Workload(EarlierKeywords, frozen=True):
     sets its own pace, with clients of its own (`timed_load.py`)."""
     timer_rate: float = 0.0
     """About how many operations a second that pace is, at the usual number of keys."""
+    checks_order: bool = True
+    """False if `model` tests only rules such as "no element is lost". Verdicts then do not say "linearizable"."""
+    has_ambiguous_reads: bool = False
+    """Whether a read may not show which update it saw, as "not found" after two deletes. The session guarantees depend
+    on that, so such a workload is no default for them."""
+    is_flexible: bool = False
+    """Whether chaos may pause the workload, and change its keys and kinds of request in mid-run. That rules out locks
+    and timers, which must be served, and models that are too hard to check with fewer keys. For built-in ones only."""
+    linearizability_model: str = ""
+    """A second model, which checks linearizability if `model` finds only certain anomalies. For built-in ones only."""
 
     def __post_init__(self) -> None:
         self._merge_earlier_keywords(_DEFAULTS)

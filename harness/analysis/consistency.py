@@ -56,8 +56,6 @@ SESSION_CONSISTENCY_LEVELS = frozenset(
 )
 RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
 """Stale reads cannot explain these anomalies, so no consistency model allows them."""
-LINEARIZABILITY_MODELS = {"set": "grow-only-set", "long-fork": "rw-register"}
-"""The models that check linearizability for workloads whose own model looks only for certain anomalies."""
 
 # The checker's search limit. It counts steps rather than seconds, so that every machine reaches the same verdict.
 STEP_BUDGET = Budget(steps=2_000_000, seconds=None)
@@ -90,7 +88,7 @@ def list_model_guarantees() -> set[str]:
 def describe_checked_guarantee(workload: str, store_consistency: str) -> str:
     """Returns what a valid history of this workload shows, for the verdict of a run that passes."""
     definition = WORKLOADS[workload]
-    if not (definition.promise or definition.eventual or workload in LINEARIZABILITY_MODELS):
+    if not (definition.promise or definition.eventual or definition.linearizability_model):
         model = definition.judge()
         checks_only_invariants = isinstance(model, InvariantModel | Bank) and not model.linearizable
         if checks_only_invariants or definition.model in {"unique-ids", "long-fork"}:
@@ -195,8 +193,8 @@ def _check_linearizability(workload: str, consistency: str, check: HistoryChecke
     # guarantees, because those do not require an element to reach all nodes.
     if verdict.verdict == "valid" and model.name == "set-full" and consistency != SESSIONS:
         verdict = find_incomplete_final_read(events, check_events) or verdict
-    if verdict.verdict == "valid" and workload in LINEARIZABILITY_MODELS:
-        return _check_events(events, make_model(LINEARIZABILITY_MODELS[workload]), check)
+    if verdict.verdict == "valid" and (second_model := WORKLOADS[workload].linearizability_model):
+        return _check_events(events, make_model(second_model), check)
     return verdict
 
 

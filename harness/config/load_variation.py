@@ -16,14 +16,6 @@ from splitbrain.workloads.catalog import BUILT_IN_WORKLOADS, WORKLOADS
 from splitbrain.workloads.request_kinds import select_request_kinds
 
 ALL, NONE, OPENING = "all", "none", "opening"
-# These may rest, and change their keys and kinds of request in mid-run. Other workloads hold locks or timers that must
-# be served, or would be too hard to check with fewer keys.
-FLEXIBLE_WORKLOADS = frozenset(
-    {
-        *("register", "lin-kv", "read-write", "stale", "hot-key", "cas", "kv", "pair", "ordered"),
-        *("append", "sessions", "set", "txn-list-append", "txn-rw-register", "long-fork"),
-    }
-)
 
 
 class LoadAspect(StrEnum):
@@ -46,7 +38,7 @@ def validate_load_variation(plan: Plan) -> None:
 
 
 def list_flexible_workloads(plan: Plan) -> list[str]:
-    return [name for name in plan.workloads if name in FLEXIBLE_WORKLOADS and not workload_source_file(name)]
+    return [name for name in plan.workloads if name in WORKLOADS and WORKLOADS[name].is_flexible]
 
 
 def _list_optional_requests_of_workload(name: str) -> list[str]:

@@ -47,27 +47,9 @@ from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
-from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.catalog import DEFAULT_WORKLOAD_GROUPS, WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# Each tuple lists alternative workloads in order of preference. By default, a run uses one workload from each tuple:
-# the first one that the store's adapter supports.
-DEFAULT_WORKLOAD_GROUPS = (
-    ("register", "read-write"),
-    ("append", "set"),
-    ("txn-list-append",),
-    ("bank",),
-    ("work-queue", "queue"),
-    ("stack",),
-    ("fenced-lock", "reentrant-lock", "owned-lock", "lock"),
-    ("counter",),
-    ("elements",),
-    ("unique-ids",),
-    ("lease",),
-    ("expiry",),
-    ("ordered",),
-)
-WORKLOADS_WITH_DELETES = ("kv", "strings")
 DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")
 # The default requests per second for a system with several kinds of node, such as an application and its database. Each
 # request then passes through several programs on one machine. At the usual, higher rate, almost every request could
@@ -244,15 +226,15 @@ def _choose_default_workloads(
     supported: Sequence[str], consistency_model: str, capabilities: AdapterCapabilities
 ) -> tuple[str, ...]:
     """Returns one workload for each data type that the adapter supports, and one workload that deletes keys."""
-    groups: Sequence[Sequence[str]] = (*DEFAULT_WORKLOAD_GROUPS, WORKLOADS_WITH_DELETES)
-    if capabilities.workload_groups:
-        groups = capabilities.workload_groups
-    # Leave out the workload that deletes keys if only session guarantees, such as read-your-writes, are checked. That
-    # check must know which update each read saw, and a "not found" response does not show which delete caused it.
-    delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
-    if choose_consistency_model_to_check(consistency_model, delete_workload) in {SEQUENTIAL, SESSIONS}:
-        groups = [[name for name in group if name not in WORKLOADS_WITH_DELETES] for group in groups]
-    candidates = [[name for name in group if name in supported and not workload_source_file(name)] for group in groups]
+
+    def is_candidate(name: str) -> bool:
+        if name not in supported or workload_source_file(name):
+            return False
+        checked_model = choose_consistency_model_to_check(consistency_model, WORKLOADS[name])
+        return not (WORKLOADS[name].has_ambiguous_reads and checked_model in {SEQUENTIAL, SESSIONS})
+
+    groups = capabilities.workload_groups or [tuple(each.name for each in group) for group in DEFAULT_WORKLOAD_GROUPS]
+    candidates = [list(filter(is_candidate, group)) for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
 
 

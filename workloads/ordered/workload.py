@@ -30,4 +30,5 @@ ORDERED = Workload(
     classify=classify_request,
     optional_operations=frozenset(OPTIONAL_OPERATIONS),
     binder=SeenVersions,
+    is_flexible=True,
 )

@@ -23,6 +23,7 @@ from splitbrain.harness.reports.text.sentences import (
     capitalize_sentence,
     split_outside_quotes_and_brackets,
 )
+from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
@@ -60,11 +61,6 @@ NODE_ROLE_PHRASES = {
     "new-leader": "by a node that was elected at about that time",
     "leader": "by a healthy leader",
 }
-UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "unique-ids", "unordered-work-queue", "work-queue"})
-"""The workloads whose verdicts must not use the word "linearizable".
-
-Their checkers test specific rules, such as "no element is lost", and do not search for an order of the operations.
-"""
 
 
 def describe_failure_signature(signature: str) -> str:
@@ -144,6 +140,11 @@ def split_explanation_into_short_lines(explanation: str) -> list[str]:
     return facts
 
 
+def _is_order_checked(workload: str) -> bool:
+    """The workload of a stored run may be a user's, whose file is not loaded."""
+    return workload not in WORKLOADS or WORKLOADS[workload].checks_order
+
+
 def _summarize_invalid_history(finding: Finding) -> str:
     if finding.promise in {WATCH_GUARANTEES, TIMELY_EXPIRY}:
         # A watch (a stream of changes, as in etcd) has several guarantees, and one run often breaks more than one. Name
@@ -151,7 +152,7 @@ def _summarize_invalid_history(finding: Finding) -> str:
         return f"safety: {finding.subject} is not as promised ({finding.rule})"
     if finding.promise not in {LINEARIZABLE, EVENTUAL}:
         return f"safety: {finding.subject} is not as promised ({finding.promise})"
-    if finding.subject in UNORDERED_WORKLOADS:
+    if not _is_order_checked(finding.subject):
         return f"safety: {finding.subject} gave wrong answers"
     return f"safety: {finding.subject} is not {finding.promise}"
 
@@ -164,7 +165,7 @@ def _prefix_with_check(finding: Finding, evidence: str) -> str:
             return f"safety: {finding.subject}: {evidence}"
         case Check.HISTORY:
             return f"{_summarize_invalid_history(finding)}: {evidence}"
-        case Check.GUARANTEE_HELD if finding.subject in UNORDERED_WORKLOADS and finding.promise == LINEARIZABLE:
+        case Check.GUARANTEE_HELD if not _is_order_checked(finding.subject) and finding.promise == LINEARIZABLE:
             fields["promise"] = "right answers"
         case Check.CONTROL if finding.subject == UNSYNCED_NAMES:
             return UNSYNCED_NAMES_NOTE
