@@ -25,7 +25,7 @@ class Ground(Enum):
     )
     FINAL_READS = Anomaly.LOST, "{final_reads}{unobserved}."
     LASTING_FORK = Anomaly.LOST, "{fork}, and the update was never seen again{unobserved}."
-    LAST_FORK = Anomaly.LOST, "{fork}. It is the key's last one, from the node that acknowledged or showed the update."
+    LAST_FORK = Anomaly.LOST, "{fork}. That is the key's last response, from a node that once had the update."
     PERSISTENT = Anomaly.LOST, "{count:,} responses lack it, and it was never seen again."
     LAST_READ = Anomaly.LOST, "The last read lacks it, and this model takes that read as final."
     SEEN_AGAIN = Anomaly.STALE, "A later response shows the update{relapse}."

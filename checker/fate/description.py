@@ -8,9 +8,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..explain.text_formatting import format_event_time, format_key, format_value, shorten_with_ellipsis
-from ..history import FAIL, INFO, Op
+from ..history import FAIL, INFO, OK, Op
 from ..models.base import format_frozen_value
-from ..models.revisions.version_fields import READS
+from ..models.revisions.version_fields import READS, WRITES
 from .classifier import Case, Classifier
 from .elements import ElementTrace
 from .record import Anomaly, Event, Fate, LastResponse
@@ -25,13 +25,13 @@ _MAX_PRINTED_NODES = 7
 _HEADLINES = {
     Anomaly.LOST: "Lost {noun}: {update}{key} was {known}, and is gone",
     Anomaly.RESURRECTED: "Resurrected value: {update}{key} was acknowledged{by}, but the value is back",
-    Anomaly.DIVERGED: "Diverged: {node} went on without {update}{key}",
+    Anomaly.DIVERGED: "Diverged: {node} continued without {update}{key}",
     Anomaly.DUPLICATED: "Duplicated update: {node} showed {update}{key} more than once",
     # It names no node, because any attempt may have taken effect, and `node` is only that of the last one.
     Anomaly.FAILED_UPDATE: "Failed update took effect: {update}{key} was reported as failed",
     Anomaly.VANISHED: "Unacknowledged update vanished: {update}{key} was read, and is gone",
-    Anomaly.STALE: "Stale read: {node} responded without {update}{key}",
-    Anomaly.UNDECIDED: "Stale read or lost {noun}: {node} responded without {update}{key}",
+    Anomaly.STALE: "Stale read: {stale_response}",
+    Anomaly.UNDECIDED: "Stale read or lost {noun}: {stale_response}",
 }
 _UNACKNOWLEDGED_DIVERGENCE = "Diverged on an unacknowledged update: {update}{key} was read, but {node} lacks it"
 
@@ -49,7 +49,7 @@ def describe_case(case: Case, classifier: Classifier, noun: str = "update") -> F
         start = min(wrong.source.invoked, miss.since)
         unknown = [op for op in unknown if op.invoked >= start]
     last_responses = sorted(classifier.last_responses[case.key], key=lambda response: str(response.op.node))
-    headline = write_headline(case.anomaly, miss.update, wrong.op, noun)
+    headline = write_headline(case.anomaly, miss.update, wrong.op, noun, _format_found(wrong, case))
     if case.anomaly in {Anomaly.LOST, Anomaly.VANISHED} and case.unobserved_holders and wrong.op.node:
         headline += f" at {case.wrong[-1].op.node or wrong.op.node}"
     return Fate(
@@ -114,20 +114,41 @@ def _format_event(event: Event) -> str:
     return f"{event.text} ({origin})"
 
 
-def write_headline(anomaly: Anomaly, update: Op | None, wrong: Op, noun: str = "update") -> str:
-    key = ""
-    if wrong.key is not None:
-        key = f" on key {shorten_with_ellipsis(format_key(wrong), 2 * _MAX_VALUE_LENGTH)}"
+def write_headline(anomaly: Anomaly, update: Op | None, wrong: Op, noun: str = "update", found: str = "") -> str:
+    """`found` is the value that the wrong response showed, if known."""
     by = f" by {update.node}" if update and update.node else ""
     is_unacknowledged = anomaly is Anomaly.DIVERGED and update is not None and update.type == INFO
     return (_UNACKNOWLEDGED_DIVERGENCE if is_unacknowledged else _HEADLINES[anomaly]).format(
         noun=noun,
         update=f"the {_name_update(update)}" if update else "an update",
-        key=key,
+        key=_name_key(wrong, "on"),
         by=by,
         known="read" if update and update.type == INFO else f"acknowledged{by}",
         node=wrong.node or "the store",
+        stale_response=_describe_stale_response(update, wrong, found),
     )
+
+
+def _describe_stale_response(update: Op | None, wrong: Op, found: str) -> str:
+    node = wrong.node or "the store"
+    if not found:
+        return f"{node} missed an earlier update{_name_key(wrong, 'of')}"
+    if wrong.f in READS:
+        response = f"{node} returned {found}{_name_key(wrong, 'for')}"
+    else:
+        response = f"the {_name_update(wrong)} at {node} found {found}{_name_key(wrong, 'in')}"
+    if update is None:
+        return f"{response}, which lacks an earlier update"
+    name = _shorten(_get_written_value(update)) if update.f in WRITES else f"the {_name_update(update)}"
+    # The update may have become known through a read, and its acknowledgement may have come later or never.
+    is_acknowledged = update.type == OK and get_end(update) < wrong.invoked
+    return f"{response} after {name} had been {'acknowledged' if is_acknowledged else 'seen'}"
+
+
+def _name_key(op: Op, preposition: str) -> str:
+    if op.key is None:
+        return ""
+    return f" {preposition} key {shorten_with_ellipsis(format_key(op), 2 * _MAX_VALUE_LENGTH)}"
 
 
 def _find_sighting(case: Case, responses: Sequence[Response]) -> Event | None:
@@ -172,7 +193,7 @@ def _describe_update(op: Op) -> Event:
 def _name_update(op: Op) -> str:
     if is_delete(op) and op.value is None:
         return op.f
-    return f"{op.f} {'to' if op.f == 'cas' else 'of'} {_shorten(_get_written_value(op))}"
+    return f"{op.f} {'writing' if op.f == 'cas' else 'of'} {_shorten(_get_written_value(op))}"
 
 
 def _get_written_value(op: Op | None) -> Any:

@@ -62,7 +62,7 @@ _HEADLINES = {
     REVISION_REUSED: "Revision reused: {node} gave a change the revision of another one",
     rules.LOST: "Lost update: {node} went back to an earlier revision, and lacks an update that it had acknowledged",
     rules.VANISHED: "Unacknowledged update vanished: an entry of key {key} was listed, and is gone",
-    rules.STALE_OR_LOST: "Stale read or lost update: {node} responded without an entry of key {key} that was listed",
+    rules.STALE_OR_LOST: "Stale read or lost update: {node} missed an entry of key {key} that had been listed",
     rules.TWICE: "Update happened twice: {node} showed the effects of both branches of one {kind}",
     rules.INVENTED: "Value from nowhere: {node} responded to a {kind} with an entry that nobody wrote",
     rules.REFUSED: "Failed update took effect: {node} showed the value of a {kind} that was not applied",

@@ -312,7 +312,7 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
                 continue
             seconds.add(op.return_time // SECOND)
             evidence = (
-                f"At {op.return_time / SECOND:.3f} s, {op.node or 'a node'} responded to a {op.f} of {case.key} without"
+                f"At {op.return_time / SECOND:.3f} s, the {op.f} of {case.key} at {op.node or 'a node'} missed"
                 f" an earlier update. {case.reason}"
             )
             proof = _make_proof(each.invoke_index for each in (update, *case.miss.proof, op) if each)

@@ -47,9 +47,9 @@ the run gets the same operations, and the same faults after the same events. Wit
 it gets new operations, because the steps of those faults take a different time in each run. The command first lists
 what the cluster does not support, and at the end prints how often the failure occurred.
 
-On real nodes, one such run often misses the failure. With --budget, the command instead repeats the suspect faults many
-times in each run, adds more faults from run to run, and stops as soon as the same failure is back. To test a fix, add
---build or --set.
+On real nodes, one such run often misses the failure. With --budget, the command instead takes the faults that most
+likely caused it, and repeats them many times in each run. It adds more faults from run to run, and stops as soon as the
+same failure is back. To test a fix, add --build or --set.
 
 Exit status: as for `run`, by the worst outcome of all runs. It is also 4 if a simulated replay of the same build
 diverged.
@@ -86,7 +86,7 @@ def replay_saved_run(
         str | None,
         typer.Option(
             metavar="DURATION",
-            help="On real nodes, repeat the suspect faults until the same failure is back, for about this"
+            help="On real nodes, repeat the likeliest faults until the same failure is back, for about this"
             " time, such as 90 (seconds) or 2m.",
             show_default=False,
         ),

@@ -43,6 +43,26 @@ def find_fate(model: str, script: str) -> Fate:
 
 
 @pytest.mark.parametrize(
+    "model, script, sentence",
+    [
+        ("cas-register", "1w56 5c[56,85] 1r56 5r85", "n1 returned 56 for key k after 85 had been acknowledged"),
+        ("register", "1w1 1w2? 1r2 2r1 1r2", "n2 returned 1 for key k after 2 had been seen"),
+        ("append", "1a1 1a2 2r[1] 1r[1,2]", "n2 returned [1] for key k after the append of 2 had been acknowledged"),
+        ("counter", "1i1 1i2 2r1 1r3", "n2 returned 1 for key k, which lacks an earlier update"),
+    ],
+)
+def test_headline_of_a_stale_read_says_what_was_returned(model: str, script: str, sentence: str) -> None:
+    assert find_fate(model, script).headline == f"Stale read: {sentence}"
+
+
+def test_headline_does_not_rely_on_an_acknowledgement_that_came_after_the_read() -> None:
+    events = parse_events("1w1 1w2 1r2 2r1 1r2")
+    events.append(events.pop(3))
+    history = History.from_events([{**event, "i": index} for index, event in enumerate(events)])
+    assert check(history, make_model("register"), BUDGET).fate.headline.endswith("after 2 had been seen")
+
+
+@pytest.mark.parametrize(
     "model, script, anomaly",
     [
         ("register", "1w1 1w2 2r1 1r2", "stale"),

@@ -93,7 +93,7 @@ def _observe_responses(
         if operation is wrong or operation is rival:
             text = f"{label}: {text}"
         elif incident.fate and incident.update and operation is not incident.update:
-            text = f"seen at {operation.node or 'an unnamed node'}"
+            text = f"the update was seen at {operation.node or 'an unnamed node'}"
         yield Observation(operation.last_event_ns, text)
     if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
         yield unknown
@@ -128,7 +128,9 @@ def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
 
 def _describe_final_state(response: LastResponse, fate: Fate) -> str:
     if not response.is_final:
-        state = {True: "had it", False: "lacked it", None: f"showed {response.value}"}[response.has_update]
+        state = {True: "had the update", False: "lacked the update", None: f"showed {response.value}"}[
+            response.has_update
+        ]
         return f"{state} when last read, at {format_time(response.event.return_time or 0)}"
     if response.has_update is None:
         return f"returned {response.value}"
@@ -210,7 +212,7 @@ def _name_request(operation: RecordedOperation, fate: Fate | None) -> str:
         return format_request(operation, MAX_VALUE_LENGTH)
     for event in (fate.update, fate.first_wrong) if fate else ():
         if event and event.invoke_index == operation.invocation.i:
-            return f"a transaction with {event.text}"
+            return f"a transaction ({event.text})"
     return "a transaction"
 
 
@@ -245,14 +247,16 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
     if is_claiming and election.node == node:
         if newly_elected - {node}:
             return "leader, replaced at about that time"
-        return f"leader by {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
+        return f"had become leader by {format_time(election.start_ns)}" if election.start_ns > since_ns else "leader"
     if node in newly_elected:
         return "elected at about that time"
     terms = [own.term for own in list_elections(run) if own.node == node and election.start_ns < own.start_ns <= at_ns]
     if is_claiming and terms:
-        return f"seen to lead after {election.node}, but in {'the same' if election.term in terms else 'a lower'} term"
+        return (
+            f"seen as leader after {election.node}, but in {'the same' if election.term in terms else 'a lower'} term"
+        )
     if is_claiming:
-        return f"deposed; {election.node} led by {format_time(election.start_ns)}"
+        return f"deposed; {election.node} had become leader by {format_time(election.start_ns)}"
     if any(claim.contains_time(operation.start_ns) for claim in claims):
         # Without a successor, the node may only have been paused or killed while its response was on the way.
         return "leader when the request was sent" if election.node == node else "deposed during the request"
@@ -261,8 +265,8 @@ def _describe_role(run: RunFiles, operation: RecordedOperation, since_ns: int) -
     # A compound fault polls more often than the harness, and so can see a brief leadership that has no election event.
     records = (record for fault in run.faults for record in fault.phases if election.start_ns < record.at_ns <= at_ns)
     if seen_ns := [record.at_ns for record in records if record.evidence.get("line") == LEADER_LINE.format(node)]:
-        return f"seen to lead at {format_time(max(seen_ns))}"
-    return f"the last node seen to lead was {election.node}"
+        return f"seen as leader at {format_time(max(seen_ns))}"
+    return f"the last known leader was {election.node}"
 
 
 def _list_newly_elected(run: RunFiles, operation: RecordedOperation) -> set[str]:

@@ -53,7 +53,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
         tried_count = known_count - len(coverage.untried_file_damage)
         lines.append(f"damage to kinds of file: {tried_count:,} of {known_count:,} tried")
     for label, names in (
-        ("suspect in a violation", list_faults_preceding_violations(coverage)),
+        ("may have caused a violation", list_faults_preceding_violations(coverage)),
         ("never tried", _list_untried_names(coverage)),
         ("requests never served", coverage.untried_requests),
         ("ruled out", coverage.ruled_out),

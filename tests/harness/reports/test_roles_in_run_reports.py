@@ -58,12 +58,12 @@ def test_leader_is_not_deposed_by_an_election_in_another_shard(tmp_path):
 @pytest.mark.parametrize("term, words", [(2, "a lower"), (3, "the same")])
 def test_node_that_leads_again_without_a_higher_term_is_not_called_deposed(tmp_path, term, words):
     run = read_sharded_run(tmp_path, [(0, "west1", 1), (1.5, "west2", 3), (2.5, "west1", term)])
-    assert f"west1 (seen to lead after west2, but in {words} term)" in " ".join(tell_story(run).lines)
+    assert f"west1 (seen as leader after west2, but in {words} term)" in " ".join(tell_story(run).lines)
 
 
 def test_successor_is_found_although_another_shard_has_a_higher_term(tmp_path):
     run = read_sharded_run(tmp_path, FAILOVERS_IN_BOTH)
-    assert "west1 (deposed; west2 led by 2.500 s)" in " ".join(tell_story(run).lines)
+    assert "west1 (deposed; west2 had become leader by 2.500 s)" in " ".join(tell_story(run).lines)
     assert [(fact.name, fact.description) for fact in describe_faults_and_leader_at_violation(run)[1:]] == [
         ("Leader of west", "west2, elected at 2.500 s"),
         ("Leader of east", "east3, elected at 2.000 s"),
@@ -78,7 +78,7 @@ def test_lost_write_names_the_new_leader_of_its_own_shard(tmp_path):
         (5.1, 5.11, "read", None, 1, "west3"),
     ]
     run = read_sharded_run(tmp_path, [*FAILOVER_IN_EAST, (3.01, "west2", 2)], lost_write)
-    assert "west2 (leader by 3.010 s)" in " ".join(tell_story(run).lines)
+    assert "west2 (had become leader by 3.010 s)" in " ".join(tell_story(run).lines)
 
 
 def test_outage_after_a_leader_kill_does_not_end_with_a_write_in_another_shard(tmp_path):

@@ -60,7 +60,7 @@ def test_story_leads_with_the_suspect_and_then_follows_the_time(load):
         ),
         "2.010 s: n1 (leader) acknowledged write 2.",
         "2.200 s: n2 was killed (down until 2.400 s).",
-        "9.010 s: wrong response: n2 (leader by 4.000 s) returned 1.",
+        "9.010 s: wrong response: n2 (had become leader by 4.000 s) returned 1.",
     ]
 
 
@@ -104,7 +104,10 @@ def test_power_cut_that_the_value_survived_is_not_the_suspect(load):
     story = tell_story(load(operations, power_cut(3, n1=["wal"])))
     assert story.told_steps == []
     assert story.lines[0].startswith("No fault hit the nodes involved from 5.000 s")
-    assert story.lines[2:4] == ["5.010 s: seen at n1.", "6.000 s: sent, with unknown outcome: write of 3."]
+    assert story.lines[2:4] == [
+        "5.010 s: the update was seen at n1.",
+        "6.000 s: sent, with unknown outcome: write of 3.",
+    ]
 
 
 def test_leader_that_is_paused_while_its_response_is_on_the_way_has_not_been_deposed(load):
@@ -131,7 +134,7 @@ def test_story_has_the_first_wrong_response_although_the_value_was_seen_later(lo
     later = [(second, second + 0.01, "read", None, 1, f"n{second % 2 + 1}") for second in range(10, 30)]
     assert tell_story(load([*LOST_WRITE, *earlier, *later])).lines[2:5] == [
         "3.010 s: n2 gave an earlier wrong response for this key.",
-        "3.110 s: seen at n1.",
+        "3.110 s: the update was seen at n1.",
         "9.010 s: wrong response: n2 returned 1.",
     ]
 
@@ -164,7 +167,7 @@ def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response["is_final"] = response["event"]["node"] == "n2"
     assert tell_story(run).lines[-1] == (
-        "At the end: n2 lacked the update; n1 lacked it when last read, at 9.110 s; n3 served no final read."
+        "At the end: n2 lacked the update; n1 lacked the update when last read, at 9.110 s; n3 served no final read."
     )
 
 
@@ -179,7 +182,7 @@ def test_wrong_response_can_be_the_last_one_of_its_node(load):
     run = load(LOST_WRITE)
     fate = run.invalid_verdict["fate"]
     fate["last_responses"] = [{"event": fate["first_wrong"], "value": "1", "has_update": False, "is_final": False}]
-    assert "lacked it when last read, at" in tell_story(run).lines[-1]
+    assert "lacked the update when last read, at" in tell_story(run).lines[-1]
 
 
 def test_nodes_are_not_called_unobserved_if_the_key_was_not_traced(load):
@@ -215,7 +218,7 @@ def test_node_responded_while_cut_off_only_if_it_was_so_throughout(load, partiti
 
 
 @pytest.mark.parametrize(
-    "later, role", [([], "deposed; n2 led by 2.500 s"), ([(3.15, "n1")], "elected at about that time")]
+    "later, role", [([], "deposed; n2 had become leader by 2.500 s"), ([(3.15, "n1")], "elected at about that time")]
 )
 def test_node_that_may_just_have_been_reelected_is_not_called_deposed(load, later, role):
     story = tell_story(load(STALE_READ_AT_N1, leaders=[(0, "n1"), (2.5, "n2"), *later]))
@@ -224,7 +227,7 @@ def test_node_that_may_just_have_been_reelected_is_not_called_deposed(load, late
 
 def test_follower_is_not_said_to_know_the_new_leader(load):
     story = tell_story(load(STALE_READ_AT_N1, leaders=[(0, "n3"), (2.5, "n2")]))
-    assert "3.110 s: wrong response: n1 (the last node seen to lead was n2) returned 1." in story.lines
+    assert "3.110 s: wrong response: n1 (the last known leader was n2) returned 1." in story.lines
 
 
 def test_custom_fault_is_named_with_what_it_observed(load):
@@ -561,12 +564,10 @@ def test_one_way_cut_is_told_with_its_direction(load, edges, direction):
 def test_leadership_that_ended_at_time_zero_does_not_last_forever(load):
     run = load(STALE_READ_AT_N1, leaders=[(-1, "n1"), (2.5, "n2")])
     run.cluster_events.append({"t": 0, "node": "n1", "kind": "resigned"})
-    assert "3.110 s: wrong response: n1 (the last node seen to lead was n2) returned 1." in tell_story(run).lines
+    assert "3.110 s: wrong response: n1 (the last known leader was n2) returned 1." in tell_story(run).lines
 
 
-@pytest.mark.parametrize(
-    "seconds, role", [(2.9, "seen to lead at 2.900 s"), (2.4, "the last node seen to lead was n2")]
-)
+@pytest.mark.parametrize("seconds, role", [(2.9, "seen as leader at 2.900 s"), (2.4, "the last known leader was n2")])
 def test_leader_that_only_a_compound_fault_saw_counts_as_seen(load, seconds, role):
     fault = make_fault("compound", {}, step(seconds, line="n1 leads"), step(4, line="n1 leads"))
     story = tell_story(load(STALE_READ_AT_N1, fault, leaders=[(2.5, "n2")]))

@@ -50,7 +50,7 @@ POINTS = [
 EXPECTED_LINES = {
     "crash points of db: 1 of 2 tried",
     "crash points of cache: 0 of 1 tried",
-    "suspect in a violation: sync log (db, serving)",
+    "may have caused a violation: sync log (db, serving)",
 }
 
 

@@ -82,7 +82,7 @@ def test_failed_crash_point_is_listed_only_in_the_phase_in_which_it_failed():
     lines = format_fault_coverage_lines(*make_long_search_coverage(has_failed=True))
     assert lines[0].startswith("the search has not tried everything yet")
     assert lines[-2:] == [
-        f"suspect in a violation: {HOSTILE_POINT} (catch-up), crash:kill",
+        f"may have caused a violation: {HOSTILE_POINT} (catch-up), crash:kill",
         "never tried: 20 crash points",
     ]
 
