@@ -75,7 +75,10 @@ class WorkloadMix:
             self.vary(*self._variation)
 
     def retire_keys(self, last_updates: Sequence[Op]) -> None:
-        """Makes a few of these updates' keys cold, in the flexible workloads that would overwrite them."""
+        """Makes a few of these updates' keys cold, in the flexible workloads that would overwrite them.
+
+        A cold key is never updated again, so no write erases the damage at a node that has missed its last update.
+        """
         for name, generator in self._generators.items():
             if name in self.flexible_workloads and hasattr(generator, "retire_keys"):
                 generator.retire_keys([op for op in last_updates if op.workload == name])

@@ -2,7 +2,8 @@
 
 The closest hit is the step that hit the node that went wrong most directly (`Reach`), nearest to the window's focus.
 Its *episode* is the steps that came with it. Of those, one that can do such damage by itself goes first (`Harm`).
-Otherwise the nearest does, and then the earliest, because later steps tend only to expose the damage.
+Otherwise the nearest does, and then the earliest, because later steps tend only to expose the damage. For the same
+reason, a restart that was only a follow-up competes with the power cut whose loss of data it may have exposed.
 
 This order is a guess from observations. Only an experiment (`experiment.py`) shows a cause, and it overrules the order.
 """
