@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
@@ -26,6 +27,7 @@ from splitbrain.harness.util.text import format_count, join_with_and
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
     caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
+    caveats += _describe_unfinished_moves(log)
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)
     caveats += describe_untested_durability(log)
@@ -90,6 +92,15 @@ def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     if missed := [fault.id for fault in log.schedule if not _has_taken_effect(log, fault)]:
         faults = format_count(len(log.schedule), "fault")
         yield f"not tested: {len(missed)} of the schedule's {faults} took no effect ({', '.join(missed)})"
+
+
+def _describe_unfinished_moves(log: RunLog) -> Iterator[str]:
+    if CHAOS in log.plan.faults:
+        return  # The coverage does not count them as tried.
+    ends = [step for step in log.fault_steps if "completed" in step.evidence]
+    finished = {log.fault_by_id(step.fault).kind for step in ends if step.evidence["completed"]}
+    for move in sorted({log.fault_by_id(step.fault).kind for step in ends} - finished):
+        yield f"not tested: the last steps of compound:{move}, which never ran to its end"
 
 
 def _has_taken_effect(log: RunLog, fault: Fault) -> bool:
