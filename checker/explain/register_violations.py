@@ -155,6 +155,8 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
         rule = rules.STALE
     elif impossible.type == FAIL:
         rule = rules.STALE_VALUE
+    elif best.after_old.f in _READS:  # Only that read puts the two values in this order, and it may be stale.
+        rule = rules.STALE_OR_LOST
     else:
         rule = rules.REPLACED_TWICE
     return Diagnosis(reason, best.core, rule=rule)

@@ -14,7 +14,14 @@ from splitbrain.harness.faults.network.request import describe_faulty_requests
 from splitbrain.harness.faults.process.hold import HOLD_MECHANISM
 from splitbrain.harness.faults.process.stop import STOP
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
-from splitbrain.harness.faults.step import PREDICATES, Effect, FaultStep, find_most_affected_nodes, format_clause
+from splitbrain.harness.faults.step import (
+    PREDICATES,
+    RECORDING_DELAY_NS,
+    Effect,
+    FaultStep,
+    find_most_affected_nodes,
+    format_clause,
+)
 from splitbrain.harness.util.text import join_with_and
 
 PARTIAL_PARTITIONS = frozenset({"flapping", "clients-cut"})  # These do not keep the nodes apart throughout.
@@ -54,6 +61,8 @@ def _list_installed_steps(fault: RecordedFault) -> list[FaultStep]:
     # A fault acts before its installation is complete. But one that kills may prepare for seconds.
     requested_ns = fault.phase_time_ns(FaultPhase.REQUESTED)
     start_ns = fault.start_ns if requested_ns is None or fault.type.kills_nodes else requested_ns
+    if fault.type.pauses_nodes:  # It waits for a node that is down, and then acts at once.
+        start_ns = max(start_ns, fault.start_ns - RECORDING_DELAY_NS)
     step = FaultStep(fault.id, Effect.CUSTOM, nodes, start_ns, fault.end_ns, "")
     if fault.phase_evidence(FaultPhase.INSTALLED).get("mechanism") == CUSTOM_FAULT_MECHANISM:
         return [replace(step, text=_describe_custom_fault(fault))]

@@ -109,6 +109,8 @@ def _explain_cycle(run: RunFiles, reasons: list[str]) -> list[str]:
 def _name_violation(finding: Finding) -> str:
     if finding.check == Check.LOG:
         return ": ".join(format_finding_for_terminal(finding)[:2])  # The second line has the error.
+    if finding.check == Check.EXIT and finding.part:
+        return f"{format_finding_for_terminal(finding)[0]}: {finding.part}"
     if finding.check != Check.HISTORY or finding.is_broken_user_invariant or not finding.rule:
         return format_finding_for_terminal(finding)[0]
     place = f"workload {finding.subject}"

@@ -121,3 +121,26 @@ def test_further_logged_error_is_quoted(tmp_path):
         {"outcome": "violation", "check": "log", "rule": "oops", "evidence": "n1 logged an error at 1.0 s\n`oops`"},
     ]
     assert build_overview(run).other_violations[0].endswith("at 1.0 s: `oops`")
+
+
+def test_cas_shows_no_loss_if_a_stale_read_explains_it_too(tmp_path):
+    operations = [
+        (1.0, 1.2, "write", 1, 1, "n1"),
+        (1.1, 1.3, "write", 2, 2, "n1"),
+        (2.0, 3.0, "cas", [2, 3], [2, 3], "n1"),
+        (2.1, 2.2, "read", None, 1, "n2"),
+        (4.0, 4.1, "read", None, 1, "n2"),
+        (5.0, 5.1, "read", None, 3, "n1"),
+    ]
+    assert (
+        read_run(write_black_box_run(tmp_path, operations, model="cas-register")).checks[0]["rule"] == "stale-or-lost"
+    )
+
+
+def test_further_crash_is_named_with_its_error(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
+    run.metadata["findings"] = [
+        {"outcome": "violation", "check": "exit", "part": error, "evidence": "n1 exited unexpectedly"}
+        for error in ("bad index", "torn log")
+    ]
+    assert build_overview(run).other_violations == ["safety: exit: n1 exited unexpectedly: torn log"]

@@ -100,3 +100,8 @@ def test_paused_or_dead_node_does_not_lead(list_leaders, fault, expected):
     run = make_run(fault)
     run.cluster_events.append({"t": SECOND, "node": "n1", "kind": "leader-elected", "term": 1})
     assert [(leader.start_ns, leader.end_ns) for leader in list_leaders(run)] == expected
+
+
+def test_pause_that_waited_for_its_node_does_not_begin_with_its_request():
+    pause = make_fault("pause", {"nodes": ["n1"]}, (FaultPhase.REQUESTED, 1, {}), (FaultPhase.INSTALLED, 3, {}))
+    assert [each.start_ns / SECOND for each in list_fault_steps(make_run(pause))] == [2.9]
