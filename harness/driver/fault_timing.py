@@ -5,6 +5,7 @@
 - No new fault starts while such an election is pending.
 - No new fault starts while the cluster is still recovering (`harness/faults/scheduling/pacer.py`).
 - Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
+- In chaos, holds that accompany such a fault last until it is over.
 - Request faults and faults that call the store's administrative API wait for each other.
 
 The cluster's `ClusterTiming` says which of these rules apply.
@@ -18,9 +19,9 @@ from splitbrain.harness.analysis.excuses import find_removed_nodes
 from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.pass_criteria import has_missing_aimed_fault
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
+from splitbrain.harness.cluster import FINAL_PHASES, REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, can_faults_overlap
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, can_faults_overlap, is_background_fault
 from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
@@ -93,6 +94,8 @@ class FaultTiming:
         is prolonged until they have done so, up to a time limit.
         """
         log = self._log
+        if self._paces_chaos() and is_background_fault(log.fault_by_id(fault_id)) and self._is_script_running():
+            return log.fault_by_id(fault_id)
         if not self._paces_faults() or not log.plan.has_leader:
             return None
         fault = log.fault_by_id(fault_id)
@@ -108,6 +111,11 @@ class FaultTiming:
             overlap_ns = 0 if fault.family in NODE_KILLING_TYPES else TWO_LEADERS_OVERLAP_NS
             latest_ns = min(latest_ns, absence.replaced_at_ns + overlap_ns)
         return fault if now_ns < latest_ns else None
+
+    def _is_script_running(self) -> bool:
+        steps = self._log.fault_steps
+        ended = {step.fault for step in steps if step.phase == FaultPhase.HEALED or step.phase in FINAL_PHASES}
+        return bool(self.active_exclusive_faults({step.fault for step in steps} - ended))
 
     def active_exclusive_faults(self, unrecovered: AbstractSet[str]) -> list[Fault]:
         """Returns the exclusive faults that are in progress. An exclusive fault must not overlap with any other fault.

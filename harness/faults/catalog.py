@@ -187,11 +187,17 @@ def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     return any(real and real.needs_sync_tracking for real in implementations)
 
 
+def is_background_fault(fault: Fault) -> bool:
+    """Returns whether a fault only changes the timing of threads, and so may accompany even an exclusive one."""
+    return FAULT_TYPES[fault.family] is HOLD and fault.kind == RESUME_KIND
+
+
 def can_faults_overlap(first: Fault, second: Fault) -> bool:
-    """Maintenance runs alone because it needs its nodes up, which they are during holds without kills."""
-    for hold, other in ((first, second), (second, first)):
-        if FAULT_TYPES[hold.family] is HOLD and hold.kind == RESUME_KIND and other.family == MAINTENANCE.name:
-            return True
+    """A background fault overlaps exactly the faults that it was planned to overlap."""
+    if is_background_fault(first) or is_background_fault(second):
+        match first.at, first.until, second.at, second.until:
+            case int(first_start_ns), int(first_end_ns), int(second_start_ns), int(second_end_ns):
+                return first_start_ns < second_end_ns and second_start_ns < first_end_ns
     return can_fault_types_overlap(first.family, second.family)
 
 

@@ -6,7 +6,7 @@ The schedule is a sequence of time slots, which the code calls episodes. A slot 
 - One fault with several steps, which runs alone. For example, a `crash` fault kills a node at a chosen system call and
   restarts it, and a `compound` fault follows a scripted scenario.
 - A request fault, alone or together with a fault that can cause a failover.
-- Holds of single threads, which also accompany some mixtures (`hold_planner.py`).
+- Holds of single threads, which also accompany other faults (`hold_planner.py`).
 
 Each kind of slot gets a share of the testing time, summed over all runs (`TIME_SHARES`). Untried compound faults and
 untried crash points raise the share of their kind. A fault type or compound fault that several runs have not reached is
@@ -267,11 +267,11 @@ class _EpisodePlanner:
         episode_type = self._pick_lowest_scoring(scores, scores)
         if episode_type == MIXTURE:
             mixture = self._plan_overlapping_faults(start_ns, planned_seconds)
-            return episode_type, [*mixture, *self._holds.accompany(mixture, start_ns)]
+            return episode_type, self._holds.accompany(mixture, start_ns, planned_seconds)
         faults = [self._plan_least_tried_kind(episode_type, start_ns)]
         if episode_type == REQUEST.name and self._rng.random() < FAILOVER_WITH_REQUESTS_PROBABILITY:
             faults += self._plan_failover(start_ns + self._to_scaled_ns(self._rng.uniform(0.3, 1.0)))
-        return episode_type, faults
+        return episode_type, self._holds.accompany(faults, start_ns, planned_seconds)
 
     def _list_overdue_types(self) -> list[str]:
         """Lists `compound` once for each overdue compound fault. File damage must not come first."""

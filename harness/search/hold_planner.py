@@ -1,9 +1,11 @@
 """Plans the holds of chaos, which must not take the time of the faults that find most bugs.
 
-Holds *accompany* some mixtures, which costs no time. As a search goes on and the other faults begin to repeat, holds
-also get episodes of their own. A hold widens a window only in code that runs, so such an episode has a *stimulus*: a
-fault that causes an election, a snapshot or maintenance. It may end with a kill, since what a race has written to disk
-shows only if a node starts from it before it is overwritten.
+Holds *accompany* some mixtures, which costs no time. As a search *matures* and the other faults begin to repeat, holds
+accompany those with several steps too, whose timing they may disturb, and get episodes of their own.
+
+A hold widens a window only in code that runs, so such an episode has a *stimulus*: a fault that causes an election, a
+snapshot or maintenance. It may end with a kill, since what a race has written to disk shows only if a node starts from
+it before it is overwritten.
 
 The planner has its own random stream, so the schedule of a store that cannot have holds does not depend on it.
 """
@@ -28,12 +30,11 @@ from splitbrain.harness.faults.targets import ROLE_PARAMETER, find_role_targeted
 from splitbrain.harness.search.history import FaultKindStats, SearchHistory
 from splitbrain.harness.util.units import SECOND
 
-# Between these two ages of a search, the share of its time that goes to episodes of holds grows from 0 to the maximum.
-RAMP_SECONDS = (60.0, 180.0)
-MAX_TIME_SHARE = 0.4
+RAMP_SECONDS = (60.0, 180.0)  # the times under load between which the maturity grows from 0 to 1
+MAX_TIME_SHARE = 0.35
 ACCOMPANY_PROBABILITY = 0.6
 # By variant; the others have 1. Holds at all nodes try most places in a second, and holds with kills fewest.
-WEIGHTS = {"all": 6, "leader": 3, KILL_KIND: 4}
+WEIGHTS = {"all": 6, "leader": 3, KILL_KIND: 6}
 BACKGROUND_TYPES = (MAINTENANCE.name, SNAPSHOT.name, TRANSFER.name)
 FAILOVER_PROBABILITY = 0.25  # Most races need requests, and few are served during an election.
 FINAL_KILL_PROBABILITY = 0.6
@@ -55,10 +56,12 @@ class HoldPlanner:
         # As if a part of an episode had been played, so that even short runs get their share on average.
         self._used_seconds = self._rng.uniform(0.0, 6.0) * plan.time_scale
 
-    def is_episode_due(self, planned_seconds: float) -> bool:
+    def _rate_maturity(self, planned_seconds: float) -> float:
         start, end = RAMP_SECONDS
-        maturity = min(1.0, (self._earlier_seconds + planned_seconds - start) / (end - start))
-        is_behind = self._used_seconds < maturity * MAX_TIME_SHARE * planned_seconds
+        return min(1.0, max(0.0, (self._earlier_seconds + planned_seconds - start) / (end - start)))
+
+    def is_episode_due(self, planned_seconds: float) -> bool:
+        is_behind = self._used_seconds < self._rate_maturity(planned_seconds) * MAX_TIME_SHARE * planned_seconds
         return bool(self._weights) and (is_behind or not self.other_kinds)
 
     def plan_episode(self, start_ns: int) -> list[Fault]:
@@ -69,17 +72,23 @@ class HoldPlanner:
                 start_ns + round(self._rng.uniform(0.2, 0.4) * (_find_end_ns(faults) - start_ns))
             )
             if self._rng.random() < FINAL_KILL_PROBABILITY:
-                faults += self._plan_final_kill(hold, _find_end_ns(faults) + 1)
+                kill_ns = _find_end_ns(faults) + 1
+                faults[0] = replace(hold, until=kill_ns + 1)  # Otherwise the kill would wait for the end of the holds.
+                faults += self._plan_final_kill(hold, kill_ns)
         self._used_seconds += (_find_end_ns(faults) - start_ns) / SECOND
         return faults
 
-    def accompany(self, mixture: Sequence[Fault], start_ns: int) -> list[Fault]:
-        """Returns the holds that last as long as the mixture, if it gets any. They leave its load as it is."""
+    def accompany(self, episode: Sequence[Fault], start_ns: int, planned_seconds: float) -> list[Fault]:
+        """Returns the episode, perhaps with holds that last as long. In a young search they leave the load as it is."""
         kinds = [kind for kind in self._weights if not kind.endswith(f":{KILL_KIND}")]
-        if not kinds or not mixture or self._rng.random() >= ACCOMPANY_PROBABILITY:
-            return []
-        hold = copy_fault_without_parameters(self._draw_hold(kinds, start_ns), "hot_key")
-        return [replace(hold, until=_find_end_ns(mixture))] if self._can_overlap(hold) else []
+        is_mature = self._rng.random() < self._rate_maturity(planned_seconds)
+        is_suitable = is_mature or not any(FAULT_TYPES[fault.family].exclusive for fault in episode)
+        if not kinds or not episode or not is_suitable or self._rng.random() >= ACCOMPANY_PROBABILITY:
+            return list(episode)
+        hold = replace(self._draw_hold(kinds, start_ns), until=_find_end_ns(episode))
+        if not is_mature:
+            hold = copy_fault_without_parameters(hold, "hot_key")
+        return [*episode, hold] if self._can_overlap(hold) else list(episode)
 
     def _draw_hold(self, kinds: Sequence[str], start_ns: int) -> Fault:
         (kind,) = self._rng.choices(kinds, [self._weights[kind] for kind in kinds])

@@ -3,7 +3,11 @@
 import msgspec
 import pytest
 
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.fault_timing import FaultTiming
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, can_faults_overlap
 from splitbrain.harness.holds.place_coverage import PlaceCounts, Situation
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
@@ -30,15 +34,28 @@ def test_new_search_has_holds_but_the_same_other_faults():
         others = tuple(fault for fault in faults if fault.family != "hold")
         assert others == plan_chaos_schedule(plan, SearchHistory(), ["hold"])
         hold_count += len(faults) - len(others)
+        script_starts = {fault.at for fault in others if fault.family in {"crash", "compound"}}
+        assert script_starts.isdisjoint(fault.at for fault in faults if fault.family == "hold")
     assert hold_count
 
 
 def test_mature_search_holds_threads_during_maintenance_snapshots_and_failovers():
     faults = plan_chaos_schedule(make_plan(seconds=2000.0), MATURE)
     holds = [fault for fault in faults if fault.family == "hold"]
-    pairs = [(hold, other) for hold in holds for other in faults if hold.at < other.at < hold.until]
-    assert {"maintenance", "snapshot", "partition"} <= {other.family for _, other in pairs}
+    pairs = [(hold, other) for hold in holds for other in faults if hold.at <= other.at < hold.until]
+    assert {"maintenance", "snapshot", "partition", "crash", "compound"} <= {other.family for _, other in pairs}
     assert all(can_faults_overlap(*pair) for pair in pairs)
+
+
+def test_holds_last_as_long_as_the_crash_that_they_accompany_and_the_next_fault_waits():
+    hold, crash = (Fault(name, name, kind, (), {}, 0, 10) for name, kind in (("hold", "resume"), ("crash", "kill")))
+    log = create_empty_run_log(make_plan(), (hold, crash))
+    timing = FaultTiming(log, 100, is_replay=False)
+    log.fault_steps.append(FaultProgress("crash", FaultPhase.REQUESTED, 0))
+    assert timing.fault_to_prolong("hold", 10) == hold
+    assert not can_faults_overlap(hold, Fault("next", "kill", "kill", (), {}, 11, 20))
+    log.fault_steps.append(FaultProgress("crash", FaultPhase.NOT_REACHED, 15))
+    assert timing.fault_to_prolong("hold", 20) is None
 
 
 @pytest.mark.parametrize(
