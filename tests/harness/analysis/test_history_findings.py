@@ -157,10 +157,10 @@ def test_corrected_responder_changes_the_message_but_not_the_signature() -> None
     log.history = [{**event, "op": f"op-{index // 2}"} for index, event in enumerate(history)]
     log.elections, log.completed = [(-SECOND, "n1", 1)], True
     uncorrected = analyze_run(log).findings
-    assert any("n1 responded to a read of a without" in finding.evidence for finding in uncorrected)
+    assert any("the read of a at n1 missed" in finding.evidence for finding in uncorrected)
     log.responders = {"op-6": ""}
     corrected = analyze_run(log).findings
-    assert any("a node responded to a read" in finding.evidence for finding in corrected)
+    assert any("at a node missed" in finding.evidence for finding in corrected)
     assert compute_violation_signatures(corrected) == compute_violation_signatures(uncorrected)
 
 
