@@ -23,7 +23,7 @@ import msgspec
 from splitbrain.checker.ordered.anomalies import REVISION_WENT_BACK
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure, needs_conditions
-from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.diagnosis.observation import Observation, collect_signatures
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.util.text import format_count
 
@@ -128,14 +128,17 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
         groups.setdefault(find_group_signature(signature, seen, failures), []).append(signature)
     for name, signatures in groups.items():
         runs = list(_select_runs_with_verdict(signatures, observations))
+        # A signature may cover that of another group. Such runs are evidence, but are listed only there.
+        listed = {each.run for each in observations if not collect_signatures([each]).isdisjoint(signatures)}
         came_without: frozenset[Condition] = frozenset()
         while any(run.has_failed for run in runs):
             needed = _find_contradicted_conditions(runs) if needs_conditions(name) else frozenset()
             own = [run for run in runs if not run.has_failed or needed <= run.present]
-            sightings = {run.name: Failure(name, ConditionSet.of(run.present)) for run in own if run.has_failed}
+            failed = {run.name: run.present for run in own if run.has_failed}
+            sightings = {run: Failure(name, ConditionSet.of(failed[run])) for run in failed if run in listed}
             alternatives = (*_list_setting_alternatives(own), *_list_fault_alternatives(own))
             yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without), alternatives)
-            runs = [run for run in runs if run.name not in sightings]
+            runs = [run for run in runs if run.name not in failed]
             came_without |= needed
 
 

@@ -55,7 +55,7 @@ REASON_TEMPLATES: dict[str, str] = {
     Check.GUARANTEE_HELD: "{promise}; {evidence}, and every coverage requirement was met",
 }
 NODE_ROLE_PHRASES = {
-    "follower": "by a follower that lagged",
+    "follower": "at a follower",
     "deposed-leader": "by a deposed leader",
     "restarted": "by a node that had just restarted",
     "new-leader": "by a node that was elected at about that time",

@@ -84,3 +84,9 @@ def test_an_anomaly_of_one_kind_of_request_needs_that_kind():
 def test_a_revision_that_goes_back_in_any_read_does_not_need_the_request_of_that_name():
     seen = Failure("revision-went-back/read", ConditionSet(requests=("read", "scan")))
     assert not learn_conditions([seen.signature], [Observation("run", seen.conditions, (Sighting(seen),))]).needed
+
+
+def test_a_stale_read_of_a_new_leader_is_not_also_listed_as_that_of_a_follower():
+    names = ("stale-read/follower", "stale-read/new-leader")
+    observations = [Observation(name, ConditionSet(), (Sighting(Failure(name)),)) for name in names]
+    assert [list(each.sightings) for each in learn_failures(observations)] == [[name] for name in names]
