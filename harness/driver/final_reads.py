@@ -35,15 +35,15 @@ class PendingFinalRead(NamedTuple):
 
 def give_up_if_unavailable(loop: LoopState) -> None:
     """Ends all later waits if the wait for updates has used up the overtime, and reads have been failing as well."""
-    log, recovery = loop.log, loop.log.recovery
-    if recovery.waited_ns.get("updates", 0) < log.longest_wait_ns or loop.outage_ns is None:
+    log, outage_ns = loop.log, loop.outage_ns
+    if log.recovery.waited_ns.get("updates", 0) < log.longest_wait_ns or outage_ns is None:
         return
-    failed = [op for op in log.failed if op.at_ns >= loop.outage_ns[0]]
+    outage_start_ns = outage_ns[0]
+    failed = [op for op in log.failed if op.at_ns >= outage_start_ns]
     read_times_ns = [op.at_ns for op in failed if op.f == WORKLOADS[op.workload].final]
     if not read_times_ns or read_times_ns[-1] - read_times_ns[0] < log.recovery_timeout_ns:
         return
     # The load may have left out some keys and nodes.
-    outage_start_ns = loop.outage_ns[0]
     reads = [op for op in loop.load.final_ops() if WORKLOADS[op.workload].is_read(op.f, op.value)]
     send_to_every_node(loop, reads, loop.new_recovery_deadline())
     if loop.outage_ns and loop.outage_ns[0] == outage_start_ns:
