@@ -10,7 +10,7 @@ import logging
 import shutil
 import textwrap
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from statistics import median
@@ -308,8 +308,14 @@ class _Experimenter:
                 if trial is None or (has_failed and not trial.failed):
                     ids, places = tuple(fault.id for fault in setup.faults), list_held_places(setup.faults)
                     trial = Trial(name, ids, runs=trial.runs if trial else 0, places=places)
+                    trial = replace(trial, contrasts=tuple(self._count_contrasts(setup)))
                 trials[name] = replace(trial, failed=trial.failed + has_failed, runs=trial.runs + 1)
         return trials
+
+    def _count_contrasts(self, setup: Setup) -> Iterator[Trial]:
+        for name, contrast in self._subject.setups.list_contrasts(setup).items():
+            verdicts = [run.has_failed for run in self._planner.runs if run.setup == contrast]
+            yield Trial(name, failed=verdicts.count(True), runs=len(verdicts) - verdicts.count(None))
 
     def _conclude(self) -> Experiment:
         trials = self._count_trials()

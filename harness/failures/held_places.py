@@ -2,6 +2,9 @@
 
 Unlike other reductions, this one makes a failure more frequent: the fewer places share the time, the more often a
 thread is held in the race's window. So it comes first.
+
+The place that is left may be innocent, if the other faults are enough, or if any hold will do. *Contrasts* test that:
+the same faults without holds, and with holds at other places.
 """
 
 from __future__ import annotations
@@ -13,7 +16,16 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.failures.episodes import Episode
-from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, list_held_places
+from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
+from splitbrain.harness.faults.process.hold_records import (
+    HOLD_TYPE_NAME,
+    MAX_NAMED_PLACES,
+    RESUME_KIND,
+    HoldParameters,
+    is_hold_with_kill,
+    list_held_places,
+)
+from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.rounds import split_round_from_id
 from splitbrain.harness.holds.places import Place
 from splitbrain.harness.reports.causes.holds import rank_holds
@@ -21,6 +33,7 @@ from splitbrain.harness.reports.causes.incident import find_incident
 from splitbrain.harness.reports.causes.suspects import Suspects
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
+from splitbrain.harness.util.units import SECOND
 
 FEW_PLACES = 4
 
@@ -68,6 +81,36 @@ class HeldPlaces:
         for selection in dict.fromkeys(map(tuple, selections)):
             if 0 < len(selection) < len(held):
                 yield _restrict(faults, selection)
+
+    def list_contrasts(self, faults: Sequence[Fault]) -> dict[str, Episode]:
+        """Returns those of narrowed faults, each under a phrase for the conclusion."""
+        held = list_held_places(faults)
+        if not 0 < len(held) <= MAX_NAMED_PLACES:
+            return {}
+        contrasts = {}
+        if others := remove_holds(faults):
+            contrasts["without the hold"] = others
+        functions = {place.declared_function for place in held}
+        # The next suspects may lie in the same window.
+        elsewhere = [place for place in self._places[FEW_PLACES:] if place.declared_function not in functions]
+        if elsewhere:
+            contrasts["with holds in other functions"] = _restrict(faults, elsewhere)
+        return contrasts
+
+
+def remove_holds(faults: Iterable[Fault]) -> Episode:
+    """Of a hold with a kill, the kill remains."""
+    remaining = []
+    for fault in faults:
+        if is_hold_with_kill(fault):
+            parameters = {
+                name: value for name, value in fault.parameters.items() if name not in HoldParameters.__struct_fields__
+            }
+            end_ns = scheduled_start_time_ns(fault) + SECOND
+            remaining.append(replace(fault, family=KILL.name, parameters=parameters, until=end_ns))
+        elif (fault.family, fault.kind) != (HOLD_TYPE_NAME, RESUME_KIND):
+            remaining.append(fault)
+    return tuple(remaining)
 
 
 def _restrict(faults: Iterable[Fault], places: Iterable[Place]) -> Episode:

@@ -20,10 +20,10 @@ from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Cond
 from splitbrain.harness.diagnosis.evidence import MIN_RUNS, SIGNIFICANCE_LEVEL, Support, has_failure, learn_conditions
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.failures.trial_setups import TrialSetups
-from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME
+from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, list_held_places
 from splitbrain.harness.reports.causes.experiment import Setup
 
-SOFTENED_CONDITIONS = (POWER, KILL, ANY_FAULT)  # the narrowest first
+SOFTENED_CONDITIONS = (HOLD_TYPE_NAME, POWER, KILL, ANY_FAULT)  # the narrowest first
 MAX_TRIES_PER_START = 2
 MAX_RUNS_TO_FIND_BASE = 7
 MAX_MISSES_IN_A_ROW = 3  # of the base
@@ -95,7 +95,7 @@ class TrialPlanner:
 
     def list_choices(self, remaining_seconds: float, overhead_seconds: float) -> Iterator[Choice]:
         """Yields the runs that would lead to a decision, the most useful first. They need not fit into the time."""
-        base = next((run.setup.with_usual_load() for run in reversed(self.runs) if run.has_failed), None)
+        base = self._find_base()
         if base is None:
             yield from self._seek_base(math.floor(remaining_seconds / TYPICAL_RUN_COUNT - overhead_seconds))
             return
@@ -108,6 +108,16 @@ class TrialPlanner:
             if not self._select_runs(simpler):
                 yield Choice(simpler, 1 + (questions[0].run_count if questions else 0))
         yield from questions
+        contrasts = self._setups.list_contrasts(base).values()
+        yield from (Choice(each, 1) for each in contrasts if len(self._select_runs(each)) < MIN_RUNS)
+
+    def _find_base(self) -> Setup | None:
+        """Returns the setup that failed last, except for a contrast with other places."""
+        base = None
+        for setup in (run.setup for run in self.runs if run.has_failed):
+            if base is None or set(list_held_places(setup.faults)) <= set(list_held_places(base.faults)):
+                base = setup.with_usual_load()
+        return base
 
     def _seek_base(self, max_seconds: float) -> Iterator[Choice]:
         if len(self.runs) >= MAX_RUNS_TO_FIND_BASE:

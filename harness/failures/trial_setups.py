@@ -20,7 +20,7 @@ from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_faults
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
-from splitbrain.harness.failures.held_places import HeldPlaces
+from splitbrain.harness.failures.held_places import HeldPlaces, remove_holds
 from splitbrain.harness.failures.incident_load import focus_load_on_incident
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -30,6 +30,7 @@ from splitbrain.harness.faults.crashes.records import (
     is_first_start_crash,
     parse_crashes_from_fault_parameters,
 )
+from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME
 from splitbrain.harness.faults.process.stop import STOP
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
 from splitbrain.harness.faults.step import Effect, FaultStep
@@ -86,9 +87,11 @@ class TrialSetups:
         return [without_faults, *starts]
 
     def soften(self, setup: Setup, condition: str) -> Setup | None:
-        """Returns the setup without `power`, `kill` or `any` fault, or None if that cannot be done."""
+        """Returns the setup without `hold`, `power`, `kill` or `any` fault, or None if that cannot be done."""
         faults: Episode = ()
-        if condition != ANY_FAULT:
+        if condition == HOLD_TYPE_NAME:
+            faults = remove_holds(setup.faults) or setup.faults  # A run without faults is the control for `any`.
+        elif condition != ANY_FAULT:
             milder_type = KILL if condition == POWER else STOP.name
             if milder_type not in self._milder_types:
                 return None
@@ -97,6 +100,11 @@ class TrialSetups:
 
     def narrow_holds(self, setup: Setup) -> list[Setup]:
         return [replace(setup, faults=faults) for faults in self._places.narrow(setup.faults)]
+
+    def list_contrasts(self, setup: Setup) -> dict[str, Setup]:
+        return {
+            name: replace(setup, faults=faults) for name, faults in self._places.list_contrasts(setup.faults).items()
+        }
 
     def build_scenario(self, setup: Setup) -> Scenario:
         settings = {setting.partition("=")[0]: setting for setting in (*self.plan.varied_options, *setup.settings)}
@@ -176,9 +184,7 @@ def _find_most_nodes_down(steps: Sequence[FaultStep]) -> set[str]:
 
 
 def _build_plain_fault(suspect: Fault, family: str, nodes: Collection[str], plan: Plan) -> Fault:
-    fault = replace(
-        change_fault_type(suspect, family), at=SECOND, until=SECOND + round(max(1.0, plan.time_scale) * SECOND)
-    )
+    fault = replace(_change_type(suspect, family), at=SECOND, until=SECOND + round(max(1.0, plan.time_scale) * SECOND))
     if plan.roles:
         return replace(fault, targets=tuple(sorted(nodes)))
     if suspect.family in {KILL, POWER}:
@@ -190,7 +196,7 @@ def _build_plain_fault(suspect: Fault, family: str, nodes: Collection[str], plan
 
 def _soften_fault(fault: Fault, milder_type: str) -> Fault:
     if fault.family in {KILL, POWER} - {milder_type}:
-        return change_fault_type(fault, milder_type)
+        return _change_type(fault, milder_type)
     crashes = parse_crashes_from_fault_parameters(fault.parameters)
     if crashes and fault.kind == POWER and milder_type == KILL:
         kills = [replace(crash, method=f"{KILL} {crash.method.split()[-1]}") for crash in crashes]
@@ -198,6 +204,6 @@ def _soften_fault(fault: Fault, milder_type: str) -> Fault:
     return fault
 
 
-def change_fault_type(fault: Fault, family: str) -> Fault:
+def _change_type(fault: Fault, family: str) -> Fault:
     parameters = {name: value for name, value in fault.parameters.items() if name in TARGET_PARAMETERS}
     return replace(fault, family=family, kind=family, parameters=parameters)

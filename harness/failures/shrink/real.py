@@ -26,6 +26,7 @@ from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, record_failure, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults, name_holds
 from splitbrain.harness.failures.episodes import Episode
+from splitbrain.harness.failures.held_places import HeldPlaces
 from splitbrain.harness.failures.other_violations import keep_other_violations
 from splitbrain.harness.failures.recurrence import plan_attempts
 from splitbrain.harness.failures.replay import replay_on_real_cluster
@@ -246,6 +247,7 @@ class _RealShrinker:
         self._accepted: list[_FailingCandidate] = []
         self._tried_digests: set[bytes] = set()
         self._control = Trial()
+        self._contrasts: dict[str, Trial] = {}
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
         self._stops_at_violation = True
 
@@ -260,7 +262,7 @@ class _RealShrinker:
         self._run_passes(
             lambda best: real_passes.remove_episodes(best, self._rank_episodes()),
             lambda best: real_passes.remove_single_faults(best, self._rank_episodes()),
-            real_passes.kill_without_holds,
+            real_passes.omit_holds,
             lambda best: real_passes.simplify_scripted_faults(best, self._best_run),
             real_passes.reset_varied_settings,
             real_passes.flatten_load,
@@ -310,7 +312,8 @@ class _RealShrinker:
             return
         if faults := self.best.faults:
             name = name_faults(faults, self.best.plan, self._best_run.faults)
-            trial = Trial(name, tuple(fault.id for fault in faults), rate.failed, rate.tried, list_held_places(faults))
+            ids, contrasts = tuple(fault.id for fault in faults), tuple(self._contrasts.values())
+            trial = Trial(name, ids, rate.failed, rate.tried, list_held_places(faults), contrasts)
             experiment = conclude_experiment(self._control, [trial])
         else:
             experiment = conclude_experiment(self._control, [])
@@ -489,6 +492,8 @@ class _RealShrinker:
         """Yields the counts after each run. The runs without faults come in between, in case the budget ends early."""
         if not self._control.failed:
             self._control = Trial()  # Its runs so far had another load.
+        contrasts = HeldPlaces(self._original_run).list_contrasts(self.best.faults) if self._accepted else {}
+        self._contrasts = {name: Trial(name) for name in contrasts}
         failed = 0
         for tried in range(1, MEASUREMENT_RUNS + 1):
             status = f"measuring how often it fails: in {failed} of {tried - 1}"
@@ -497,3 +502,13 @@ class _RealShrinker:
             if self._accepted and self.best.faults and 1 < tried <= 1 + CONTROL_RUNS:
                 control = replace(real_passes.keep_faults(self.best, []), operations=self.best.operations)
                 self._reproduces_violation(control, "the same load without faults", 1.0)
+            if CONTROL_RUNS < tried <= 2 * CONTROL_RUNS:
+                for name, faults in contrasts.items():
+                    self._measure_contrast(name, faults)
+
+    def _measure_contrast(self, name: str, faults: Episode) -> None:
+        scenario = replace(real_passes.keep_faults(self.best, faults), operations=self.best.operations)
+        has_failed = self._reproduces_violation(scenario, f"the same load {name}", 1.0)
+        if has_failed or self._series.results[-1].outcome == Outcome.PASS:
+            trial = self._contrasts[name]
+            self._contrasts[name] = replace(trial, failed=trial.failed + has_failed, runs=trial.runs + 1)

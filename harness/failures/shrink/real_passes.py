@@ -12,23 +12,18 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episodes import Episode, build_repeating_scenario
-from splitbrain.harness.failures.fault_times import scheduled_start_time_ns
-from splitbrain.harness.failures.held_places import HeldPlaces
+from splitbrain.harness.failures.held_places import HeldPlaces, remove_holds
 from splitbrain.harness.failures.scripted_faults import (
     generate_simpler_crash_faults,
     has_scripted_faults,
     split_maintenance_fault_by_action,
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields, restrict_scenario_to_nodes
-from splitbrain.harness.failures.trial_setups import change_fault_type
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.process.hold_records import is_hold_with_kill
-from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, LeaderExchange, split_round_from_id
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.search.request_coverage import list_suspect_requests
-from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.scripted_load import extract_operations_to_replay
 
 SMALL_CLIENT_COUNT = 6
@@ -61,15 +56,9 @@ def narrow_holds(scenario: Scenario, failed_run: RunFiles) -> Iterator[Scenario]
         yield replace(scenario, faults=faults)
 
 
-def kill_without_holds(scenario: Scenario) -> Iterator[Scenario]:
-    """If any kill will do, the place of a hold would be a false lead."""
-    if any(map(is_hold_with_kill, scenario.faults)):
-        faults = [
-            replace(change_fault_type(each, KILL.name), until=scheduled_start_time_ns(each) + SECOND)
-            if is_hold_with_kill(each)
-            else each
-            for each in scenario.faults
-        ]
+def omit_holds(scenario: Scenario) -> Iterator[Scenario]:
+    faults = remove_holds(scenario.faults)
+    if faults and faults != scenario.faults:
         yield keep_faults(scenario, faults)
 
 

@@ -7,7 +7,6 @@ setting or omit kinds of request. What the failure needs follows from all of the
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
@@ -57,6 +56,7 @@ class Trial(msgspec.Struct, frozen=True):
     failed: int = 0  # runs with the same failure
     runs: int = 0  # runs with a verdict on that failure
     places: tuple[Place, ...] = ()  # to which its holds were restricted
+    contrasts: tuple[Trial, ...] = ()  # They test whether those places matter, such as "without the hold".
 
     @property
     def counts(self) -> str:
@@ -141,7 +141,10 @@ def conclude_experiment(
         is_significant = _compute_p_value(control, trial) <= SIGNIFICANCE_LEVEL
         return trial.failed > 0 and (is_significant or bool(evidence.conditions.faults))
 
-    ranked.sort(key=lambda trial: len(trial.places) if is_enough(trial) else math.inf)
+    def measure_holds(trial: Trial) -> tuple[int, int]:
+        return (len(trial.places), len(trial.fault_ids)) if trial.places and is_enough(trial) else (0, 0)
+
+    ranked.sort(key=lambda trial: (not is_enough(trial), measure_holds(trial)))
     clauses = [describe_need(support) for support in evidence.needed]
     if control.failed or has_failed_before_any_fault:
         conclusion = Conclusion.NEEDS_NO_FAULT
@@ -151,6 +154,7 @@ def conclude_experiment(
         conclusion = Conclusion.FAULTS_ARE_ENOUGH
         contrast = "" if evidence.conditions.faults else f", and 0 of {control.runs} without faults"
         clauses.append(f"{best.faults} is enough: {best.counts}{contrast}")
+        clauses += map(_describe_contrast, best.contrasts)
     else:
         conclusion = Conclusion.UNDECIDED
     sentence = "; ".join(clauses) or _describe_undecided_counts(control, ranked)
@@ -162,6 +166,14 @@ def describe_need(support: Support) -> str:
     if kind == ConditionKind.FAULT and name in MILDER_FAULTS:
         return f"{support.describe()} ({MILDER_FAULTS[name]} is not enough)"
     return support.describe()
+
+
+def _describe_contrast(contrast: Trial) -> str:
+    if not contrast.runs:
+        return f"not tried {contrast.faults}"
+    if contrast.failed:
+        return f"but it also fails {contrast.faults}: {contrast.counts}"
+    return f"{contrast.counts} {contrast.faults}"
 
 
 def _compute_p_value(control: Trial, trial: Trial) -> float:

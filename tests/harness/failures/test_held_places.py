@@ -120,6 +120,24 @@ def test_experiment_names_the_place_that_runs_have_shown_even_if_another_was_sus
     assert f"holding a thread in {PLACES[number].describe()} is enough" in read_experiment(failed_run).sentence
 
 
+def test_experiment_blames_no_place_for_a_flaky_failure_that_needs_only_the_kill(failed_run, fail_if):
+    luck = itertools.chain([False], itertools.cycle([False, True]))
+    fail_if(lambda faults: any(each.family == "kill" for each in faults) and (len(faults) > 1 or next(luck)))
+    experiment.run_experiment(failed_run, failed_run.parent, 600, SilentProgress())
+    assert "a kill and restart of one node is enough" in read_experiment(failed_run).sentence
+    assert not read_experiment(failed_run).sufficient_places
+
+
+@pytest.mark.parametrize("command", ["experiment", "shrink"])
+def test_conclusion_says_if_any_hold_will_do(failed_run, fail_if, command):
+    fail_if(lambda faults: bool(list_held_places(faults)))
+    if command == "shrink":
+        shrink(failed_run)
+    else:
+        experiment.run_experiment(failed_run, failed_run.parent, 600, SilentProgress())
+    assert "but it also fails with holds in other functions" in read_experiment(failed_run).sentence
+
+
 def test_place_is_not_called_enough_after_too_few_runs():
     wide, narrow = Trial("many", (), 3, 3, tuple(PLACES)), Trial("one", (), 1, 1, (PLACES[0],))
     assert conclude_experiment(Trial(runs=3), [wide, narrow]).sentence.startswith("many is enough")
