@@ -61,7 +61,9 @@ class Absence:
     def is_disputed(self) -> bool:
         if self.sequel is Sequel.KEPT:
             return not self.miss.disputed.isdisjoint(self.last_final_reads)
-        return self.sequel is Sequel.UNSEEN and self.miss.disputed.issuperset(self.wrong)
+        # Older values on the way, as during the replay of a log, do not say which of the two writes came last.
+        lasts = (self.wrong[-1], *self.last_final_reads)
+        return self.sequel is Sequel.UNSEEN and not self.miss.disputed.isdisjoint(lasts) and not self.forks
 
     @cached_property
     def nodes(self) -> set[str | None]:

@@ -316,3 +316,11 @@ def test_failed_update_is_not_blamed_on_the_node_of_its_last_attempt() -> None:
 def test_earlier_final_read_is_not_called_simultaneous() -> None:
     fate = find_fate("append", "1a1 1a2 1R[1,2] 2R[2]")
     assert fate.reason == "n2 showed other updates without it, but another node's last response has it."
+
+
+@pytest.mark.parametrize("last_reads, is_lost", [("1R3 2R3", False), ("1R1 2R1", True)])
+def test_passing_lag_does_not_turn_a_concurrent_overwrite_into_a_loss(last_reads: str, *, is_lost: bool) -> None:
+    events = parse_events(f"1w1 1w2 1w3 1w4 2R2 1R3 2R3 1R1 2R1 {last_reads}")
+    events[2:8] = [events[index] for index in (2, 4, 6, 7, 3, 5)]  # The last three writes overlap.
+    history = History.from_events({**event, "i": index} for index, event in enumerate(events))
+    assert (check(history, make_model("register")).fate.anomaly is Anomaly.LOST) == is_lost
