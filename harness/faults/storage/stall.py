@@ -38,7 +38,9 @@ def _run_real_slow_fsync(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
 
     def probe_syncs_delayed() -> Evidence | None:
         new_delays = {node: disks.sync_counts(node).delayed - count for node, count in delayed_syncs_before.items()}
-        if not all(new_delays.values()):
+        # A paused leader cannot sync, and stays paused until an election that the slow syncs may prevent.
+        is_sync_missing = any(not count and ctx.nodes[node].is_up for node, count in new_delays.items())
+        if is_sync_missing or not any(new_delays.values()):
             return None
         return {"slow_syncs": new_delays}
 
