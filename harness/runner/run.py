@@ -117,13 +117,7 @@ def run_plan(
         if plan.varied_options != drawn:
             plan, adapter = _refit_to_steered_settings(requested, plan)
         command += "".join(f" --set {shlex.quote(option)}" for option in plan.varied_options if option not in drawn)
-    if plan.vary_load:
-        plan = plan_varied_load(plan, plan.vary_load)
-    elif plan.varies_settings and not plan.side:
-        avoided = [name for kind, name in plan.avoided if kind == ConditionKind.REQUEST]
-        words = choose_load_variation(plan, search_history or SearchHistory(), avoided)
-        plan = plan_varied_load(plan, words)
-        command += f" --vary-load {shlex.quote(','.join(words))}"
+    plan, command = _vary_load(plan, command, search_history)
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
@@ -141,6 +135,18 @@ def run_plan(
         expected=signatures,
         is_hurried=is_hurried,
     )
+
+
+def _vary_load(plan: Plan, command: str, search_history: SearchHistory | None) -> tuple[Plan, str]:
+    """Returns the plan with the periods of its load, and the command that repeats them."""
+    if plan.vary_load:
+        plan = plan_varied_load(plan, plan.vary_load)
+    elif plan.varies_settings and not plan.side:
+        avoided = [name for kind, name in plan.avoided if kind == ConditionKind.REQUEST]
+        words = choose_load_variation(plan, search_history or SearchHistory(), avoided)
+        plan = plan_varied_load(plan, words)
+        command += f" --vary-load {shlex.quote(','.join(words))}"
+    return plan, command
 
 
 def _refit_to_steered_settings(requested: Plan, steered: Plan) -> tuple[Plan, PreparedAdapter]:
