@@ -1,7 +1,9 @@
-// Checks a history with Porcupine for benchmarks/checker.py: `porcupine register|kv FILE SECONDS` prints one JSON object.
+// Checks a history with Porcupine: `porcupine register|kv|jsonl FILE SECONDS` prints one JSON object.
+// Build it with `go mod tidy && go build`.
 //
-// FILE has one operation a line: key, function, argument, answer or second argument, invocation, return (-1: never answered),
-// separated by tabs.
+// For register and kv (benchmarks/checker.py), FILE has one operation a line: key, function, argument, answer or second
+// argument, invocation, return (-1: never answered), separated by tabs. For jsonl (benchmarks/whole_command.py), it has
+// the events of registers, as `splitbrain check` reads them.
 package main
 
 import (
@@ -44,20 +46,22 @@ var register = porcupine.Model{
 	Hash: func(state interface{}) uint64 { return uint64(state.(int)) },
 }
 
+func partitionByKey(history []porcupine.Operation) [][]porcupine.Operation {
+	parts := map[string][]porcupine.Operation{}
+	for _, op := range history {
+		key := op.Input.(input).key
+		parts[key] = append(parts[key], op)
+	}
+	var found [][]porcupine.Operation
+	for _, part := range parts {
+		found = append(found, part)
+	}
+	return found
+}
+
 var kv = porcupine.Model{
-	Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
-		parts := map[string][]porcupine.Operation{}
-		for _, op := range history {
-			key := op.Input.(input).key
-			parts[key] = append(parts[key], op)
-		}
-		var found [][]porcupine.Operation
-		for _, part := range parts {
-			found = append(found, part)
-		}
-		return found
-	},
-	Init: func() interface{} { return "" },
+	Partition: partitionByKey,
+	Init:      func() interface{} { return "" },
 	Step: func(state, in, _ interface{}) (bool, interface{}) {
 		op := in.(input)
 		switch op.f {
@@ -94,11 +98,14 @@ func load(path string) []porcupine.Operation {
 }
 
 func main() {
-	model := register
-	if os.Args[1] == "kv" {
+	model, read := register, load
+	switch os.Args[1] {
+	case "kv":
 		model = kv
+	case "jsonl":
+		model.Partition, read = partitionByKey, loadJSONLines
 	}
-	history := load(os.Args[2])
+	history := read(os.Args[2])
 	seconds, _ := strconv.Atoi(os.Args[3])
 	var before, after syscall.Rusage
 	syscall.Getrusage(syscall.RUSAGE_SELF, &before)
