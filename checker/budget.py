@@ -220,6 +220,10 @@ class BudgetMeter:
                 f"the check took {used_bytes:,} bytes, more than the {budget.bytes:,} of its budget", out_of_memory=True
             )
 
+    def exempt_memory(self, size_bytes: int) -> None:
+        """Keeps memory that holds no data, such as a library's, from counting toward the limit."""
+        self._baseline_bytes += size_bytes
+
     def check_deadline(self) -> float:
         """Raises `OutOfBudgetError` if the time is up, and otherwise returns the current time.
 

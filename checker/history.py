@@ -13,7 +13,7 @@ The meaning of operations belongs in `checker/models/`, and file formats belong 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from pathlib import Path
 from typing import Any, overload
 
@@ -23,7 +23,6 @@ import numpy as np
 from .history_columns import (
     EXTRA_FIELDS,
     FAIL_CODE,
-    FIELDS,
     INFO_CODE,
     NAMED_PROCESS_BASE,
     NEVER,
@@ -31,6 +30,7 @@ from .history_columns import (
     UNKNOWN,
     Columns,
     ColumnsBuilder,
+    list_distinct_codes,
 )
 from .ignored_input import Ignored
 from .questions import InputError
@@ -52,6 +52,8 @@ _EVENT_AND_RUN_FIELDS = EVENT_FIELDS | RUN_FIELDS
 
 OPS_PER_BLOCK = 4096
 """The number of `Op` objects that are created at a time when iterating over a columnar history."""
+_FIRST_BLOCK_STARTS = (0, 16, 128, 1024)
+"""The first blocks are small, because many loops end after a few operations."""
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
 _TYPE_NAMES = (OK, FAIL, INFO)
@@ -78,7 +80,7 @@ class HistoryError(InputError):
         self.line = line
 
 
-class Op(msgspec.Struct, frozen=True, kw_only=True):
+class Op(msgspec.Struct, frozen=True):
     """One operation of a client: an invocation together with its completion.
 
     The client `process` called the function `f` on `key` with the argument `value`. `type` is the outcome:
@@ -93,12 +95,12 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
 
     process: int | str
     f: str
+    invoked: int
     key: Hashable = None
     value: Any = None
     type: str = INFO
     result: Any = None
     error: Any = None
-    invoked: int
     returned: int | None = None
     invoke_index: int | None = None
     return_index: int | None = None
@@ -296,13 +298,15 @@ class ColumnarOperations(Sequence[Op]):
         return self._decode_rows(row, row + 1)[0]
 
     def __iter__(self) -> Iterator[Op]:
-        block_starts = range(0, len(self), OPS_PER_BLOCK)
-        return chain.from_iterable(self._decode_rows(start, start + OPS_PER_BLOCK) for start in block_starts)
+        starts = chain(_FIRST_BLOCK_STARTS, range(OPS_PER_BLOCK, len(self) + OPS_PER_BLOCK, OPS_PER_BLOCK))
+        return chain.from_iterable(
+            self._decode_rows(start, stop) for start, stop in pairwise(starts) if start < len(self)
+        )
 
     def _decode_rows(self, start: int, stop: int) -> list[Op]:
         stop = min(stop, len(self))
-        rows = zip(*(_decode_column(self.columns, name, start, stop) for name in FIELDS), strict=True)
-        operations = list(map(_build_operation, rows))
+        # Positional arguments are several times as fast as keywords.
+        operations = list(map(Op, *(_decode_column(self.columns, name, start, stop) for name in Op.__struct_fields__)))
         if self._inexact_ops:
             return list(map(self._inexact_ops.get, range(start, stop), operations))
         return operations
@@ -454,13 +458,13 @@ class History:
         columns = self.columns
         if columns.workload is None:
             return []
-        return sorted({str(columns.values[code]) for code in np.unique(columns.workload).tolist() if code})
+        return sorted({str(columns.values[code]) for code in list_distinct_codes(columns.workload) if code})
 
     def functions(self) -> list[str]:
         """Returns the sorted names of the functions (`Op.f`) that occur in the history."""
         if self._op_list is not None:
             return sorted({op.f for op in self._op_list})
-        return sorted(self.columns.names[number] for number in np.unique(self.columns.f).tolist())
+        return sorted(self.columns.names[number] for number in list_distinct_codes(self.columns.f))
 
     def of_workload(self, name: str) -> History:
         """Returns a history with only the operations of one workload. Events are not renumbered."""
@@ -582,43 +586,22 @@ def require_history_instance(history: object) -> None:
 def _decode_column(columns: Columns, name: str, start: int, stop: int) -> Iterable[Any]:
     column = getattr(columns, name)
     if column is None:
-        return [None] * (stop - start)
+        return ["" if name == "workload" else None] * (stop - start)
     numbers: list[int] = column[start:stop].tolist()
     if name in _NUMBERS_FOR_NONE:
         absent = _NUMBERS_FOR_NONE[name]
         return [None if number == absent else number for number in numbers] if absent in numbers else numbers
+    if name == "invoked" or (name == "process" and min(numbers, default=0) > NAMED_PROCESS_BASE):
+        return numbers
     if name == "process":
         return map(columns.decode_process, numbers)
     if name in {"f", "type"}:
         names = columns.names if name == "f" else _TYPE_NAMES
         return [names[number] for number in numbers]
-    return numbers if name == "invoked" else columns.values.decode_all(numbers)
-
-
-def _build_operation(row: Sequence[Any]) -> Op:
-    process, f, key, value, result, error, type_name, invoked, returned = row[:9]
-    invoke_index, return_index, invoke_time, return_time, line, node, op, workload, fields, result_fields = row[9:]
-    return Op(
-        process=process,
-        f=f,
-        key=freeze(key),
-        value=value,
-        result=result,
-        error=error,
-        type=type_name,
-        invoked=invoked,
-        returned=returned,
-        invoke_index=invoke_index,
-        return_index=return_index,
-        invoke_time=invoke_time,
-        return_time=return_time,
-        line=line,
-        node=node,
-        op=op,
-        workload=workload or "",
-        fields=fields,
-        result_fields=result_fields,
-    )
+    values = columns.values.decode_all(numbers)
+    if name == "workload":
+        return [value or "" for value in values]
+    return map(freeze, values) if name == "key" else values
 
 
 def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
@@ -670,7 +653,10 @@ def has_kafka_style_messages(value: Any) -> bool:
     """
     if not isinstance(value, list):
         return False
-    return any(isinstance(step, list) and step and step[0] in _LOG_FUNCTIONS for step in value)
+    for step in value:  # noqa: SIM110 - this runs for each failed operation, and a generator takes thrice as long
+        if isinstance(step, list) and step and step[0] in _LOG_FUNCTIONS:
+            return True
+    return False
 
 
 def extract_nonstandard_event_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:

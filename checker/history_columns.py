@@ -96,6 +96,12 @@ EXTRA_FIELDS = ("fields", "result_fields")
 OPTIONAL_FIELDS = ("node", "op", "workload", *EXTRA_FIELDS)
 
 
+def list_distinct_codes(codes: Integers) -> list[int]:
+    """Returns the codes of functions or values that occur in a column, in order. It is faster than `np.unique`."""
+    distinct: list[int] = np.flatnonzero(np.bincount(codes)).tolist()
+    return distinct
+
+
 def decode_optional_int(number: int) -> int | None:
     if number == UNKNOWN:
         return None
@@ -139,8 +145,6 @@ class ColumnsBuilder:
 
     def _pop_column(self, name: str) -> Integers | None:
         """Removes a column from the builder and returns it as an array, or None if it is optional and unused."""
-        if name not in self.columns:
-            return None
         column: Integers = np.frombuffer(self.columns.pop(name), dtype=np.int8 if name == "type" else np.int64)
         if name in OPTIONAL_FIELDS and not column.any():
             return None

@@ -6,7 +6,7 @@ Equal values share a code. Types are never coerced, so 1, "1" and true are three
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias, TypeGuard
 
 import msgspec
@@ -44,6 +44,7 @@ class Shape(enum.Enum):
 
 
 _SCALAR_TYPES = frozenset({int, str, float, bool, type(None), Truth})
+_KEY_TYPES = frozenset({int, str, type(None)})  # These values are their own keys in a `ValueTable`.
 _CONTAINER_TYPES = (list, tuple, Mapping, set, frozenset)
 # The types whose values survive a round trip through msgpack unchanged, also inside lists.
 _PLAIN_TYPES = frozenset({int, str, bool, type(None)})
@@ -234,6 +235,37 @@ class ValueTable:
                 self._pending_nested.append(code)
         return code
 
+    def intern_all(self, values: Iterable[Any]) -> list[int]:
+        """Does what `intern` does for each value, but needs no call for the most common ones."""
+        codes, pair_codes, stored, forms = self._codes, self._pair_codes, self._stored, self._storage_forms
+        result = []
+        for value in values:
+            kind = type(value)
+            if value is None:
+                code: int | None = NONE_CODE
+            elif kind is str or kind is int:
+                code = codes.get(value)
+            elif kind is list and len(value) == 2 and type(value[0]) in _KEY_TYPES and type(value[1]) in _KEY_TYPES:
+                first = codes.get(value[0]) or self._intern_key(value[0])
+                pair = first << _CODE_BITS | (codes.get(value[1]) or self._intern_key(value[1]))
+                code = pair_codes.get(pair)
+                if code is None:
+                    code = pair_codes[pair] = len(stored)
+                    stored.append(pair)
+                    forms.append(_STORED_AS_PAIR)
+            else:
+                code = self.intern(value)
+            result.append(self._intern_key(value) if code is None else code)
+        return result
+
+    def _intern_key(self, value: int | str | None) -> int:
+        new_code = len(self._stored)
+        code = self._codes.setdefault(value, new_code)
+        if code == new_code:
+            self._stored.append(value)
+            self._storage_forms.append(_STORED_AS_OBJECT)
+        return code
+
     def _intern_plain_map(self, value: dict[str, Any], key: bytes) -> int:
         new_code = len(self._stored)
         code = self._list_codes.setdefault(key, new_code)
@@ -296,7 +328,7 @@ class ValueTable:
         first_codes = np.full(len(self), -1, dtype=np.int64)
         second_codes = first_codes.copy()
         codes = np.flatnonzero(np.frombuffer(self._storage_forms, dtype=np.uint8) == _STORED_AS_PAIR)
-        pairs = np.fromiter((self._stored[code] for code in codes.tolist()), dtype=np.int64, count=len(codes))
+        pairs = np.fromiter(map(self._stored.__getitem__, codes.tolist()), dtype=np.int64, count=len(codes))
         first_codes[codes] = pairs >> _CODE_BITS
         second_codes[codes] = pairs & _CODE_MASK
         for code, (first, second) in self._nested_elements.items():

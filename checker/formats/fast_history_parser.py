@@ -1,16 +1,21 @@
 """The fast path for reading histories: pairs invocations with completions and writes them directly into columns.
 
 The general reader (`history_loader.py` and `history.EventPairer`) handles the special cases of every format and
-produces all error messages. The fast path handles only ordinary JSON lines and EDN, at about 100 bytes and 2
-microseconds per operation. It raises `FastPathError` at the first unusual event, and the general reader then starts
-over. The fast path therefore never changes the meaning of a history; a test compares the two readers.
+produces all error messages. The fast path handles only ordinary JSON lines and EDN. It raises `FastPathError` at the
+first block with an unusual event, and the general reader then starts over. The fast path therefore never changes the
+meaning of a history; a test compares the two readers.
+
+A block of events is processed field by field, not event by event, so that most loops run inside NumPy.
 """
 
 from __future__ import annotations
 
-from array import array
-from collections.abc import Iterable, Sequence
-from typing import Any
+import struct
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import compress
+from operator import attrgetter
+from typing import Any, Literal
 
 import msgspec
 import numpy as np
@@ -29,21 +34,18 @@ from ..history_columns import (
     ColumnsBuilder,
 )
 from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
-from ..value_interning import NONE_CODE
+from ..value_interning import NONE_CODE, Flags, Integers
 from .reader_helpers import unwrap_jepsen_independent_transaction
 
-_TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
+_INVOKE_CODE = 3
+_TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE, INVOKE: _INVOKE_CODE}
 _COMPLETION_DEFAULTS = {
-    "result": NONE_CODE,
     "type": INFO_CODE,
     "returned": NEVER,
     "return_index": UNKNOWN,
     "return_time": UNKNOWN,
 }
 """The columns that a completion fills in, with their values for an operation that has not completed."""
-_LAZY_COLUMNS = ("key", "error", *OPTIONAL_FIELDS)
-"""Many histories do not use these columns, so they are allocated only when the first value appears."""
-_INT64_BYTES = 8
 
 
 class FastPathError(Exception):
@@ -56,7 +58,7 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     For some fields, it matters whether the field is absent or null. Those fields are UNSET when they are absent.
     """
 
-    type: str
+    type: Literal["invoke", "ok", "fail", "info"]
     process: int | str
     f: str | UnsetType | None = UNSET
     key: Any = None
@@ -87,13 +89,67 @@ class FastRunEvent(FastEvent, kw_only=True):
     request_kinds: msgspec.Raw = msgspec.Raw()
 
 
+class EventBlock(msgspec.Struct):
+    """Consecutive events, which may share their parts. Each array has one entry per event.
+
+    An event is the template that it picks, with the key and the value that it picks from `values`. `numbers` are added
+    to the template's fields of the same names. `line_splitter.py` finds shared parts.
+    """
+
+    templates: Sequence[FastEvent]
+    values: list[Any]
+    template_picks: Integers
+    key_picks: Integers
+    value_picks: Integers
+    numbers: Mapping[str, Integers]
+
+    @staticmethod
+    def from_events(events: Sequence[FastEvent]) -> EventBlock:
+        picks = np.arange(len(events))
+        values = [event.key for event in events] + [event.value for event in events]
+        return EventBlock(events, values, picks, picks, picks + len(events), {})
+
+    def select(self, is_kept: list[bool]) -> EventBlock:
+        """Returns the events of some of the templates."""
+        offsets = np.flatnonzero(self.spread(is_kept))
+        return EventBlock(
+            list(compress(self.templates, is_kept)),
+            self.values,
+            (np.cumsum(is_kept) - 1)[self.template_picks[offsets]],
+            self.key_picks[offsets],
+            self.value_picks[offsets],
+            {name: numbers[offsets] for name, numbers in self.numbers.items()},
+        )
+
+    def spread(self, numbers: Sequence[int]) -> Integers:
+        """Turns a number for each template into a number for each event."""
+        return _to_array(numbers)[self.template_picks]
+
+    def encode_numbers(self, name: str, alias: str) -> Integers:
+        """Returns the field `name` of each event, or `alias` where that is absent. None becomes UNKNOWN."""
+        numbers = list(map(attrgetter(name), self.templates))
+        addends = self.numbers.get(name, 0)
+        is_absent = [number is UNSET for number in numbers]
+        if any(is_absent):
+            pairs = zip(numbers, map(attrgetter(alias), self.templates), strict=True)
+            numbers = [other if number is UNSET else number for number, other in pairs]
+            addends = addends + self.spread(is_absent) * self.numbers.get(alias, 0)
+        return _encode_optional_numbers(numbers)[self.template_picks] + addends
+
+
+class _Pairing(msgspec.Struct):
+    """Each array has one entry per event of a block."""
+
+    types: Integers
+    is_invocation: Flags
+    rows: Integers  # the row of the event's operation
+
+
 class FastHistoryBuilder:
     """Builds a history from events. Call `add_events` for each block of events in order, then call `finish`."""
 
     def __init__(self) -> None:
         self._builder = ColumnsBuilder()
-        for name in _LAZY_COLUMNS:
-            del self._builder.columns[name]
         self._row_count = 0
         self._next_position = 0
         self._last_index = -1
@@ -105,147 +161,169 @@ class FastHistoryBuilder:
         # split the key off such an event, so this parser must then give up.
         self._has_differing_list_value = False
 
-    def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
+    def add_events(self, block: EventBlock, lines: Integers) -> None:
         """Adds a block of events with their line numbers.
 
-        Raises `FastPathError` at an event that only the general reader can handle.
+        Raises `FastPathError` if there is an event that only the general reader can handle.
         """
-        self._reserve_rows(len(events))
-        # This loop runs once per event, so attributes and bound methods are looked up in advance.
-        columns, intern = self._builder.columns, self._builder.values.intern
-        add_process, add_f, add_value = (columns[name].append for name in ("process", "f", "value"))
-        add_invoked, add_line = columns["invoked"].append, columns["line"].append
-        add_index, add_time = columns["invoke_index"].append, columns["invoke_time"].append
-        open_rows, set_lazy = self._open_rows, self._set_optional_column_value
-        row, position, last_index = self._row_count, self._next_position, self._last_index
-        for event, line in zip(events, lines, strict=False):
-            process = event.process
-            if type(process) is not int:
-                if process == NEMESIS:
-                    self._skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
-                    continue
-                if not process or process[0] == ":":  # type: ignore[index]
-                    raise FastPathError
-                process = NAMED_PROCESS_BASE - intern(process)
-            elif not -NEVER < process < NEVER:
-                raise FastPathError
-            index = event.index if event.i is UNSET else event.i
-            time = event.time if event.t is UNSET else event.t
-            if index is None:
-                index = UNKNOWN
-            elif last_index < index < NEVER:
-                last_index = index
+        processes = [event.process for event in block.templates]
+        distinct_processes = dict.fromkeys(processes)
+        if NEMESIS in distinct_processes:
+            is_client = [process != NEMESIS for process in processes]
+            is_skipped = block.spread(is_client) == 0
+            self._skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, int(lines[is_skipped][0]), int(is_skipped.sum()))
+            self.add_events(block.select(is_client), lines[~is_skipped])
+            return
+        if not processes:
+            return
+        codes = {process: self._encode_process(process) for process in distinct_processes}
+        process_codes = block.spread([codes[process] for process in processes]) + block.numbers.get("process", 0)
+        types = block.spread([_TYPE_CODES[event.type] for event in block.templates])
+        is_invocation = types == _INVOKE_CODE
+        pairing = _Pairing(types, is_invocation, self._assign_rows(process_codes, is_invocation))
+        self._store("process", pairing, process_codes, is_invocation)
+        self._store("line", pairing, lines, is_invocation)
+        self._store("type", pairing, types, ~is_invocation)
+        self._add_order(block, pairing)
+        self._add_functions(block, pairing)
+        self._add_optional_fields(block, pairing)
+        self._add_keys_and_values(block, pairing)
+
+    def _encode_process(self, process: int | str) -> int:
+        if isinstance(process, int):
+            _require(-NEVER < process < NEVER)
+            return process
+        _require(process and not process.startswith(":"))
+        return NAMED_PROCESS_BASE - self._builder.values.intern(process)
+
+    def _assign_rows(self, processes: Integers, is_invocation: Flags) -> Integers:
+        """Gives each invocation a new row, and each completion the row of the previous event of its process."""
+        order = np.argsort(processes, kind="stable")
+        rows = (self._row_count - 1 + np.cumsum(is_invocation))[order]
+        processes, is_invocation = processes[order], is_invocation[order]
+        is_first = np.append(True, processes[1:] != processes[:-1])
+        is_last = np.append(is_first[1:], True)
+        open_rows = np.append(UNKNOWN, np.where(is_invocation, rows, UNKNOWN)[:-1])
+        open_rows[is_first] = [self._open_rows.pop(process, UNKNOWN) for process in processes[is_first].tolist()]
+        _require(np.array_equal(is_invocation, open_rows == UNKNOWN))
+        stays_open = is_last & is_invocation
+        self._open_rows.update(zip(processes[stays_open].tolist(), rows[stays_open].tolist(), strict=True))
+        self._row_count += int(is_invocation.sum())
+        rows[order] = np.where(is_invocation, rows, open_rows)
+        return rows
+
+    def _add_order(self, block: EventBlock, pairing: _Pairing) -> None:
+        """Stores the positions, indexes and times of the events."""
+        is_invocation = pairing.is_invocation
+        positions = self._next_position + np.arange(len(is_invocation))
+        self._next_position += len(positions)
+        self._store("invoked", pairing, positions, is_invocation)
+        self._store("returned", pairing, positions, ~is_invocation & (pairing.types != INFO_CODE))
+
+        indexes = block.encode_numbers("i", "index")
+        known_indexes = np.append(self._last_index, indexes[indexes != UNKNOWN])
+        _require(np.all(known_indexes[:-1] < known_indexes[1:]))
+        self._last_index = int(known_indexes[-1])
+        self._store("invoke_index", pairing, indexes, is_invocation)
+        self._store("return_index", pairing, indexes, ~is_invocation)
+
+        times = block.encode_numbers("t", "time")
+        self._store("invoke_time", pairing, times, is_invocation)
+        self._store("return_time", pairing, times, ~is_invocation)
+        _require(np.all((times == UNKNOWN) | (times >= self._grow_column("invoke_time")[pairing.rows])))
+
+    def _add_functions(self, block: EventBlock, pairing: _Pairing) -> None:
+        names = [event.f for event in block.templates]
+        codes: dict[object, int] = dict.fromkeys(names, UNKNOWN)
+        for name in codes:
+            if isinstance(name, str) and not name.startswith(":"):  # The general reader turns ":read" into "read".
+                codes[name] = self._builder.intern_function(name)
             else:
-                raise FastPathError
-            if time is None:
-                time = UNKNOWN
-            elif not 0 <= time < NEVER:
-                raise FastPathError
-            if event.type == INVOKE:
-                f = event.f
-                if process in open_rows or type(f) is not str:
-                    raise FastPathError
-                open_rows[process] = row
-                add_process(process)
-                add_f(self._function_code(f))
-                add_value(NONE_CODE if event.value is None else intern(event.value))
-                add_invoked(position)
-                add_index(index)
-                add_time(time)
-                add_line(line)
-                if event.key is not None:
-                    set_lazy("key", row, event.key)
-                if event.node is not UNSET and event.node is not None:
-                    set_lazy("node", row, event.node)
-                if event.op is not None:
-                    set_lazy("op", row, event.op)
-                if event.workload:
-                    set_lazy("workload", row, event.workload)
-                    if type(event) is FastRunEvent and event.final is True:
-                        self._final_indexes.add(index)
-                if event.extra is not None:
-                    set_lazy("fields", row, event.extra)
-                row += 1
-            elif process in open_rows:
-                self._complete_row(open_rows.pop(process), event, position, index, time)
-            else:
-                raise FastPathError
-            position += 1
-        self._row_count, self._next_position, self._last_index = row, position, last_index
+                _require(name is UNSET)
+        functions = block.spread([codes[name] for name in names])
+        self._store("f", pairing, functions, pairing.is_invocation)
+        invoked = self._grow_column("f")[pairing.rows]
+        _require(np.all((invoked != UNKNOWN) & ((functions == UNKNOWN) | (functions == invoked))))
 
-    def _reserve_rows(self, count: int) -> None:
-        """Grows the preallocated columns to fit `count` more operations. The new rows hold default values."""
-        columns = self._builder.columns
-        missing = max(0, self._row_count + count - len(columns["type"]))
-        for name, default in _COMPLETION_DEFAULTS.items():
-            columns[name].extend(array(columns[name].typecode, [default]) * missing)
-        for name in _LAZY_COLUMNS:
-            if name in columns:
-                columns[name].frombytes(bytes(_INT64_BYTES * missing))
+    def _add_keys_and_values(self, block: EventBlock, pairing: _Pairing) -> None:
+        """Stores keys, arguments and results. The rules are those of `history.parse_completion_value_as_result`."""
+        values, is_invocation = block.values, pairing.is_invocation
+        is_stored = is_invocation | (pairing.types == OK_CODE)
+        is_stored[~is_stored] = [
+            has_kafka_style_messages(values[pick]) for pick in block.value_picks[~is_stored].tolist()
+        ]
+        is_used = np.zeros(len(values), dtype=np.bool_)
+        is_used[block.key_picks] = is_used[block.value_picks[is_stored]] = True
+        codes = np.full(len(values), UNKNOWN)
+        codes[is_used] = _to_array(self._builder.values.intern_all(compress(values, is_used.tobytes())))
 
-    def _complete_row(self, row: int, event: FastEvent, position: int, index: int, time: int) -> None:
-        builder = self._builder
-        columns = builder.columns
-        type_code = _TYPE_CODES.get(event.type)
-        if (
-            type_code is None
-            or (event.f is not UNSET and builder.names.get(event.f) != columns["f"][row])  # type: ignore[arg-type]
-            or (event.key is not None and not self._has_key(row, event.key))
-            or 0 <= time < columns["invoke_time"][row]
-        ):
-            raise FastPathError
-        columns["type"][row] = type_code
-        columns["return_index"][row] = index
-        columns["return_time"][row] = time
-        if type_code != INFO_CODE:
-            columns["returned"][row] = position
-        if type_code == OK_CODE or has_kafka_style_messages(event.value):
-            if event.value is not None:
-                columns["result"][row] = builder.values.intern(event.value)
-        elif event.value is not None and event.value != builder.values[columns["value"][row]]:
-            event.extra = {**(event.extra or {}), "value": event.value}
-            self._has_differing_list_value |= isinstance(event.value, list)
-        if event.extra is not None:
-            self._set_optional_column_value("result_fields", row, event.extra)
-        if event.error is not None:
-            self._set_optional_column_value("error", row, event.error)
-        if event.node is not UNSET:
-            self._set_optional_column_value("node", row, event.node)
+        keys, value_codes = codes[block.key_picks], codes[block.value_picks]
+        self._store("key", pairing, keys, is_invocation)
+        _require(np.all((keys == NONE_CODE) | (keys == self._grow_column("key")[pairing.rows])))
+        self._store("value", pairing, value_codes, is_invocation)
+        self._store("result", pairing, value_codes, is_stored & ~is_invocation)
 
-    def _function_code(self, f: str) -> int:
-        code = self._builder.names.get(f)
-        if code is None:
-            if f.startswith(":"):
-                # A name such as ":read" must become "read". This fast parser cannot do that, so fall back to the slower
-                # one.
-                raise FastPathError
-            code = self._builder.intern_function(f)
-        return code
+        arguments = self._grow_column("value")[pairing.rows]
+        may_differ = ~is_stored & (value_codes != arguments) & (value_codes != NONE_CODE)
+        failures = np.stack([pairing.rows, block.template_picks, block.value_picks, arguments])[:, may_differ]
+        result_fields = {}
+        for row, template_pick, value_pick, argument in zip(*failures.tolist(), strict=True):
+            value = values[value_pick]
+            if value is not None and value != self._builder.values[argument]:
+                result_fields[row] = {**(block.templates[template_pick].extra or {}), "value": value}
+                self._has_differing_list_value |= isinstance(value, list)
+        if result_fields:
+            field_codes = self._builder.values.intern_all(result_fields.values())
+            self._grow_column("result_fields")[list(result_fields)] = field_codes
 
-    def _has_key(self, row: int, key: Any) -> bool:
-        keys = self._builder.columns.get("key")
-        return keys is not None and self._builder.values.intern(key) == keys[row]
+    def _add_optional_fields(self, block: EventBlock, pairing: _Pairing) -> None:
+        events, is_invocation, intern_all = block.templates, pairing.is_invocation, self._builder.values.intern_all
+        if [event for event in events if event.extra is not None]:
+            extras = block.spread(intern_all([event.extra for event in events]))
+            self._store("fields", pairing, extras, is_invocation & (extras != NONE_CODE))
+            self._store("result_fields", pairing, extras, ~is_invocation & (extras != NONE_CODE))
+        if [event for event in events if event.error is not None]:
+            self._store("error", pairing, block.spread(intern_all([event.error for event in events])), ~is_invocation)
+        if [event for event in events if event.node is not UNSET]:
+            nodes = self._encode_labels(block, [None if event.node is UNSET else event.node for event in events])
+            has_node = block.spread([event.node is not UNSET for event in events]) == 1
+            self._store("node", pairing, nodes, has_node & is_invocation)
+            self._store("node", pairing, nodes, has_node & ~is_invocation)  # A completion's node takes precedence.
+        if [event for event in events if event.op is not None]:
+            self._store("op", pairing, self._encode_labels(block, [event.op for event in events]), is_invocation)
+        if [event for event in events if event.workload]:
+            workloads = self._encode_labels(block, [event.workload or None for event in events])
+            self._store("workload", pairing, workloads, is_invocation)
+            is_final = block.spread([type(event) is FastRunEvent and event.final is True for event in events]) == 1
+            indexes = self._grow_column("invoke_index")[pairing.rows[is_final & is_invocation]]
+            self._final_indexes.update(indexes[indexes != UNKNOWN].tolist())
 
-    def _set_optional_column_value(self, name: str, row: int, value: Any) -> None:
-        """Stores a value in an optional column (see `_LAZY_COLUMNS`), and creates the column on first use."""
-        column = self._builder.columns.get(name)
-        if column is None:
-            column = self._builder.columns[name] = _make_zero_column(len(self._builder.columns["type"]))
-        column[row] = self._builder.values.intern(value)
-        if name in OPTIONAL_FIELDS and type(value) is str and value.startswith(":"):
-            raise FastPathError
+    def _encode_labels(self, block: EventBlock, labels: list[str | None]) -> Integers:
+        _require(not [label for label in set(labels) if label and label[0] == ":"])
+        return block.spread(self._builder.values.intern_all(labels))
+
+    def _store(self, name: str, pairing: _Pairing, numbers: Integers, is_selected: Flags) -> None:
+        """Writes the numbers of the selected events into their rows of a column."""
+        offsets = is_selected.nonzero()[0]
+        if len(offsets):
+            self._grow_column(name)[pairing.rows[offsets]] = numbers[offsets]
+
+    def _grow_column(self, name: str) -> Integers:
+        """Fills a column up with its default, and returns a view of it. The column cannot grow while that exists."""
+        column = self._builder.columns[name]
+        default = struct.pack(column.typecode, _COMPLETION_DEFAULTS.get(name, NONE_CODE))
+        if len(column) < self._row_count:
+            column.frombytes(default * (self._row_count - len(column)))
+        return np.frombuffer(column, dtype=column.typecode)
 
     def finish(self) -> History:
         """Returns the finished history. If its values are Jepsen's [key value] pairs, the keys are split off.
 
         Raises `FastPathError` if the history needs the slower, general reader.
         """
-        for column in self._builder.columns.values():
-            if len(column) > self._row_count:
-                del column[self._row_count :]
-        for name in ("key", "error"):
-            if name not in self._builder.columns:
-                self._builder.columns[name] = _make_zero_column(self._row_count)
+        for name, column in self._builder.columns.items():
+            if column or name not in OPTIONAL_FIELDS:
+                self._grow_column(name)
         columns, _ = self._builder.finish()
         if _has_keyed_transactions(columns):
             raise FastPathError
@@ -259,8 +337,24 @@ class FastHistoryBuilder:
         return history
 
 
-def _make_zero_column(length: int) -> array[int]:
-    return array("q", bytes(_INT64_BYTES * length))
+def _require(condition: object) -> None:
+    if not condition:
+        raise FastPathError
+
+
+def _to_array(numbers: Sequence[int | None]) -> Integers:
+    """Is several times as fast as `np.array`. Raises `struct.error` for None, and for a number beyond 64 bits."""
+    return np.frombuffer(struct.Struct(f"{len(numbers)}q").pack(*numbers), dtype=np.int64)
+
+
+def _encode_optional_numbers(numbers: list[int | None]) -> Integers:
+    """Encodes None as UNKNOWN. Raises `FastPathError` for a number that is negative or too large for a column."""
+    with suppress(struct.error):
+        encoded = _to_array(numbers)
+        _require(encoded.min() >= 0 and encoded.max() < NEVER)
+        return encoded
+    _require(all(0 <= number < NEVER for number in numbers if number is not None))
+    return _to_array([UNKNOWN if number is None else number for number in numbers])
 
 
 def _has_keyed_transactions(columns: Columns) -> bool:

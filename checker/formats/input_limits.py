@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
-from ..budget import BudgetMeter, OutOfBudgetError
+from ..budget import BudgetMeter, OutOfBudgetError, read_resident_set_bytes
 from ..history import HistoryError
 
 MAX_LINE_BYTES = 64 << 20
@@ -32,6 +32,15 @@ def enforce_budget_while_reading(meter: BudgetMeter | None) -> Iterator[None]:
         yield
     finally:
         _METER.reset(token)
+
+
+@contextmanager
+def exempt_from_memory_budget() -> Iterator[None]:
+    """Lets a reader load a library without leaving less memory for the history."""
+    before_bytes = read_resident_set_bytes()
+    yield
+    if (meter := _METER.get()) is not None:
+        meter.exempt_memory(max(0, read_resident_set_bytes() - before_bytes))
 
 
 def raise_if_read_budget_exhausted() -> None:

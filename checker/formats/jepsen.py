@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, BinaryIO
 
+import numpy as np
 from msgspec import UNSET
 
 from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError
@@ -14,7 +15,7 @@ from ..models.base import is_integer
 from ..models.registers import Register
 from ..value_interning import short_repr
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
-from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError
+from .fast_history_parser import EventBlock, FastEvent, FastHistoryBuilder, FastPathError
 from .jsonl import convert_json_object_to_event_struct, decode_json_lines_block
 from .reader_helpers import (
     OTHER_LOG_LINE,
@@ -100,7 +101,9 @@ def read_edn_fast(source: Source) -> History:
             if text:
                 event_texts.append(text.strip().removeprefix(_OP_TAG))
                 line_numbers.append(number)
-        pairing.add_events(_decode_edn_lines(event_texts), line_numbers)
+        pairing.add_events(
+            EventBlock.from_events(_decode_edn_lines(event_texts)), np.array(line_numbers, dtype=np.int64)
+        )
         first_line_number += len(lines) - 1
     if closing_bracket and not is_closed:
         raise FastPathError

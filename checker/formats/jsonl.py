@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from functools import lru_cache
+from itertools import chain
 from typing import Any, BinaryIO
 
 import msgspec
+import numpy as np
 
 from ..garbage_collection import pause_cycle_collector
-from ..history import EVENT_FIELDS, History, HistoryError, extract_nonstandard_event_fields
-from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
+from ..history import EVENT_FIELDS, NEMESIS, History, HistoryError, extract_nonstandard_event_fields
+from ..value_interning import Integers
+from .fast_history_parser import EventBlock, FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
+from .input_limits import exempt_from_memory_budget
 from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
 from .source import Source
 from .tabular.column_roles import is_result_column_name, is_time_column_name
@@ -27,6 +31,9 @@ _OBJECT_START = re.compile(r"\s*\{")
 _SEPARATOR = re.compile(r"[\s,]*")
 _EVENT_DECODERS = msgspec.json.Decoder(FastEvent), msgspec.json.Decoder(FastRunEvent)
 _MAP_DECODER = msgspec.json.Decoder(dict[str, Any])
+_MIN_LINES_FOR_SPLITTER = 40_000
+_COMPILED_FUNCTIONS = frozenset({"read", "write", "cas", "txn", msgspec.UNSET})
+"""The check of a long history with only these functions uses numba."""
 
 
 class _ExtendedEvent(FastEvent, forbid_unknown_fields=False):
@@ -73,15 +80,57 @@ def read_json_lines_fast(source: Source) -> History:
     """Reads ordinary JSON lines. Raises `FastPathError` if the input needs the general reader."""
     pairing = FastHistoryBuilder()
     first_line = 1
-    for block in source.blocks():
-        if b"\r" in block:
-            block = block.replace(b"\r\n", b"\n")
-        line_count = block.count(b"\n")
-        if not block.endswith(b"\n"):
-            line_count += 1
-        pairing.add_events(decode_json_lines_block(block, line_count), range(first_line, first_line + line_count))
-        first_line += line_count
+    for events in _decode_blocks(source):
+        lines = first_line + np.arange(len(events.template_picks))
+        pairing.add_events(events, lines)
+        first_line += len(lines)
     return pairing.finish()
+
+
+def _decode_blocks(source: Source) -> Iterator[EventBlock]:
+    """Decodes whole lines at first, and changes to the splitter once the history has proved long and suitable."""
+    blocks = (block.replace(b"\r\n", b"\n") if b"\r" in block else block for block in source.blocks())
+    line_count = 0
+    is_suitable = True
+    for block in blocks:
+        if is_suitable and line_count >= _MIN_LINES_FOR_SPLITTER:
+            yield from _split_and_decode(chain([block], blocks))
+            return
+        events = _decode_block(block)
+        line_count += len(events)
+        is_suitable = is_suitable and _suits_splitter(events)
+        yield EventBlock.from_events(events)
+
+
+def _suits_splitter(events: Sequence[FastEvent]) -> bool:
+    """Loading numba takes a second and over 100 MB. That pays if lines share templates, and the check needs it too."""
+    return all(
+        event.f in _COMPILED_FUNCTIONS and event.extra is None and event.op is None
+        for event in events
+        if event.process != NEMESIS
+    )
+
+
+def _split_and_decode(blocks: Iterable[bytes]) -> Iterator[EventBlock]:
+    with exempt_from_memory_budget():
+        from .line_splitter import load_kernels, split_lines
+
+        load_kernels()
+    for block in blocks:
+        parts = split_lines(block)
+        if parts is None:
+            yield EventBlock.from_events(_decode_block(block))
+            continue
+        try:
+            values = msgspec.json.decode(parts.values)
+        except ValueError:
+            raise FastPathError from None
+        templates = _decode_block(parts.templates)
+        yield EventBlock(templates, values, parts.template_picks, parts.key_picks, parts.value_picks, parts.numbers)
+
+
+def _decode_block(block: bytes) -> list[FastEvent]:
+    return decode_json_lines_block(block, len(_find_newlines(block)) + (not block.endswith(b"\n")))
 
 
 def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
@@ -95,11 +144,17 @@ def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
     # msgspec accepts empty lines, two objects on one line, and objects that span lines. To reject these, require that
     # every line starts with "{" and ends with "}", and that the numbers of events and lines are equal. One object
     # cannot span two such lines, because JSON does not allow "}" followed by "{" inside an object.
-    opening_count = block.count(b"\n{") + block.startswith(b"{")
-    closing_count = block.count(b"}\n") + block.endswith(b"}")
+    characters = np.frombuffer(block, dtype=np.uint8)
+    newlines = _find_newlines(block)
+    opening_count = np.sum(characters.take(newlines + 1, mode="clip") == ord("{")) + block.startswith(b"{")
+    closing_count = np.sum(characters.take(newlines - 1, mode="clip") == ord("}")) + block.endswith(b"}")
     if not len(events) == opening_count == closing_count == line_count:
         raise FastPathError
     return events
+
+
+def _find_newlines(block: bytes) -> Integers:
+    return np.flatnonzero(np.frombuffer(block, dtype=np.uint8) == ord("\n"))
 
 
 def _decode_lines(block: bytes) -> Sequence[FastEvent]:

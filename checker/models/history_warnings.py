@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op
-from ..history_columns import OK_CODE
+from ..history_columns import OK_CODE, list_distinct_codes
 from ..value_interning import freeze, stringify_value_ignoring_type, thaw
 from .base import Model, format_frozen_value
 from .micro_operations import READS
@@ -101,7 +101,7 @@ def _coverage_warnings(history: History, model: Model) -> list[str]:
     """
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
-        succeeded = {columns.names[f] for f in np.unique(columns.f[columns.type == OK_CODE]).tolist()}
+        succeeded = {columns.names[f] for f in list_distinct_codes(columns.f[columns.type == OK_CODE])}
     else:
         succeeded = {op.f for op in history if op.type == OK}
     functions = history.functions()
@@ -135,7 +135,7 @@ def _key_type_warnings(history: History) -> list[str]:
     """Warns about keys such as 1 and "1", which look alike but are checked as separate objects."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
-        keys: Iterable[Hashable] = (columns.values.frozen_value(code) for code in np.unique(columns.key).tolist())
+        keys: Iterable[Hashable] = (columns.values.frozen_value(code) for code in list_distinct_codes(columns.key))
     else:
         keys = {op.key: None for op in history}
     keys_by_text: dict[str, Hashable] = {}

@@ -14,6 +14,7 @@ import multiprocessing
 import sys
 
 from ..budget import Budget, BudgetMeter
+from ..formats import line_splitter
 from ..history import OK, History, Op
 from ..models.registers import Register
 from ..transactions.analyze import infer_dependencies_and_find_cycles
@@ -40,6 +41,7 @@ def compile_all_kernels() -> bool:
     sweep_process.start()
     precompile_depth_first_search()
     precompile_transaction_checker()
+    line_splitter.load_kernels()
     sweep_process.join()
     return sweep_process.exitcode == 0
 

@@ -182,12 +182,10 @@ def renumber_states_consecutively(requires: Int64Array, produces: Int64Array, in
 
     Returns the new number of the initial state, and the number of states.
     """
-    used_states = np.unique(np.concatenate([[initial_state], requires, produces]))
-    used_states = used_states[used_states != NONE]
-    for column in (requires, produces):
-        has_state = column != NONE
-        column[has_state] = np.searchsorted(used_states, column[has_state])
-    return int(np.searchsorted(used_states, initial_state)), len(used_states)
+    # NONE is less than every state, and so keeps its number.
+    states, ranks = np.unique(np.concatenate([[NONE, initial_state], requires, produces]), return_inverse=True)
+    requires[:], produces[:] = np.split(ranks[2:] + NONE, [len(requires)])
+    return int(ranks[1]) + NONE, len(states) - 1
 
 
 def encode_non_register_history(

@@ -15,10 +15,9 @@ from collections.abc import Hashable, Mapping, Sequence
 from itertools import product
 
 import msgspec
-import numpy as np
 
 from ...history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
-from ...history_columns import OK_CODE
+from ...history_columns import OK_CODE, list_distinct_codes
 from ...ignored_input import Ignored
 from ...value_interning import NONE_CODE
 from ..base import Model, ModelError
@@ -238,7 +237,7 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
     if isinstance(recorded.operations, ColumnarOperations):
         columns = recorded.columns
         differs = (columns.type == OK_CODE) & (columns.result != NONE_CODE) & (columns.result != columns.value)
-        functions = {columns.names[f] for f in np.unique(columns.f[differs]).tolist()} & updates
+        functions = {columns.names[f] for f in list_distinct_codes(columns.f[differs])} & updates
     else:
         calls = (op for op in recorded if op.f in updates and op.type == OK and op.result is not None)
         functions = {op.f for op in calls if not is_result_equal_to_argument(op)}

@@ -7,20 +7,22 @@ import tracemalloc
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from splitbrain.checker.formats import jepsen, jsonl, source
+from splitbrain.checker import budget
+from splitbrain.checker.formats import input_limits, jepsen, jsonl, line_splitter, source
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.fast_history_parser import FastPathError
-from splitbrain.checker.formats.history_loader import FORMATS, load, read_history_with_general_parser
+from splitbrain.checker.formats.history_loader import FORMATS, load, load_from_bytes, read_history_with_general_parser
 from splitbrain.checker.formats.source import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
-from tests.support.sampling import scaled_count, tiered_params
+from tests.support.sampling import scaled_count, seeds, tiered_params
 
 STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
 VALUES: st.SearchStrategy[Any] = st.recursive(
@@ -164,7 +166,10 @@ def test_readers_agree_on_equal_ints_and_floats() -> None:
 @MANY_EXAMPLES
 @given(histories(), st.sampled_from(["\n", "\n\n", "\r\n", ""]))
 def test_readers_agree_on_random_json_lines(events: list[dict[str, Any]], end: str) -> None:
-    compare_readers("\n".join(json.dumps(event) for event in events) + end, "jsonl")
+    text = "\n".join(json.dumps(event) for event in events) + end
+    is_accepted = compare_readers(text, "jsonl")
+    with patch.object(jsonl, "_MIN_LINES_FOR_SPLITTER", 0):
+        assert compare_readers(text, "jsonl") == is_accepted
 
 
 @MANY_EXAMPLES
@@ -231,8 +236,9 @@ def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, mo
         '{"type":"invoke","process":0,"f":"read","x":"\\ud83d"}\n',
     ],
 )
-def test_fast_reader_falls_back_on_unusual_json_lines(lines: str) -> None:
-    with pytest.raises(FastPathError):
+@pytest.mark.parametrize("unsplit_lines", [0, 100])
+def test_fast_reader_falls_back_on_unusual_json_lines(lines: str, unsplit_lines: int) -> None:
+    with patch.object(jsonl, "_MIN_LINES_FOR_SPLITTER", unsplit_lines), pytest.raises(FastPathError):
         jsonl.read_json_lines_fast(Source(lines.encode()))
 
 
@@ -271,3 +277,89 @@ def test_peak_memory_does_not_grow_with_the_file_size(
     tracemalloc.stop()
     assert len(history) == 2000
     assert peak < path.stat().st_size / 4
+
+
+IRREGULAR_FIELDS = [
+    *(b'"value":9', b'"value": null', b'"\\u0076alue":8', b'"value" :7', b'"key":"k"', b'"xprocess":1', b'"i":null'),
+    *(b'"index":3', b'"time":5', b'"t":007', b'"t":-1', b'"t":4611686018427387904', b'"t":1e3', b'"process":-2'),
+    *(b'"etag":"a"', b'"register":"r"', b'"note":{"value":1,"t":2}', b'"node":"n1"', b'"node":null', b'"error":"x"'),
+]
+IRREGULAR_BYTES = [b"", *(bytes([byte]) for byte in b'{}[]",:\\ \t\n09n-\xff')]
+
+
+def draw_irregular_file(rng: Random) -> bytes:
+    """Returns concurrent operations, of which a few lines are damaged, missing or repeated, or have another field."""
+    values = [None, 1, 2, True, "1", [1, 2], [None, "é"], [1, True], 'a\\",}', {"value": [3]}, [["send", 1, 2]]]
+    index_name, time_name = rng.choice([("i", "t"), ("index", "time")])
+    run_fields = rng.choice([{}, {}, {"worker": 1, "workload": "register", "final": True, "op": "o"}])
+    separators = rng.choice([(",", ":"), (", ", ": ")])
+    pending: dict[object, dict[str, Any]] = {}
+    lines = []
+    for index in range(16):
+        process = rng.choice([0, 1, 20, "alice", "nemesis"])
+        if process in pending:
+            event = pending.pop(process) | {"type": rng.choice(["ok", "fail", "info"])}
+            event["value"] = rng.choice([event["value"], rng.choice(values)])
+        else:
+            event = {"type": "invoke", "f": rng.choice(["write", "cas"]), "key": rng.choice(["k", 1, None])}
+            event = pending[process] = event | {"value": rng.choice(values)}
+        event = {index_name: index, time_name: index * 10**6, "process": process, **event, **run_fields}
+        lines.append(json.dumps(event, separators=separators, ensure_ascii=False).encode())
+    for number in rng.sample(range(len(lines)), rng.randrange(3)):
+        line, field = lines[number], rng.choice(IRREGULAR_FIELDS)
+        cut = rng.randrange(len(line))
+        damaged = line[:cut] + rng.choice(IRREGULAR_BYTES) + line[cut + rng.randrange(2) :]
+        extended = [b"{%b,%b" % (field, line[1:]), b"%b,%b}" % (line[:-1], field)]
+        lines[number] = rng.choice([damaged, damaged, *extended, *extended, b"", rng.choice(lines)])
+    return b"\n".join(filter(None, lines))
+
+
+def load_result_or_message(data: bytes) -> object:
+    try:
+        history = load_from_bytes(data, "jsonl")
+    except HistoryError as error:
+        return str(error)
+    return [normalized_repr(op) for op in history], history.ignored, history.warnings, history.final_indexes
+
+
+def test_irregular_files_have_the_results_and_messages_of_the_general_reader(monkeypatch: pytest.MonkeyPatch) -> None:
+    general_format = msgspec.structs.replace(FORMATS["jsonl"], read_fast=None)
+    for seed in seeds(1000):
+        rng = Random(seed)
+        data = draw_irregular_file(rng)
+        with patch.dict(FORMATS, jsonl=general_format):
+            expected = load_result_or_message(data)
+        monkeypatch.setattr(source, "BLOCK_BYTES", rng.choice([400, 4000]))
+        for unsplit_lines in (0, rng.choice([1, 100])):
+            monkeypatch.setattr(jsonl, "_MIN_LINES_FOR_SPLITTER", unsplit_lines)
+            assert load_result_or_message(data) == expected, seed
+
+
+def test_splitter_yields_each_template_and_value_once() -> None:
+    parts = line_splitter.split_lines(b'{"t":15,"value":[7,"]"]}\n{"t":16,"value":[7,"]"]}\n{"t": -1, "key": "k"}')
+    assert parts.templates == b'{"t":0,"value":0}\n{"t": -1, "key": 0}'
+    assert parts.values == b'[null,[7,"]"],"k"]'
+    assert parts.numbers["t"].tolist() == [15, 16, 0]
+
+
+@pytest.mark.parametrize("fields", [{}, {"f": "put"}, {"etag": "a"}])
+def test_splitter_reads_only_plain_register_histories(fields: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(source, "BLOCK_BYTES", 1000)
+    monkeypatch.setattr(jsonl, "_MIN_LINES_FOR_SPLITTER", 20)
+    with patch.object(line_splitter, "split_lines", wraps=line_splitter.split_lines) as split_lines:
+        assert compare_readers("\n".join(json.dumps(event | fields) for event in ordinary_events(30)), "jsonl")
+    assert split_lines.called == (not fields)
+
+
+def test_loading_the_splitter_does_not_use_up_the_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    allocations = []
+    for module in (budget, input_limits):
+        monkeypatch.setattr(module, "read_resident_set_bytes", lambda: sum(allocations))
+    monkeypatch.setattr(budget, "_MEASURE_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(line_splitter, "load_kernels", lambda: allocations.append(1 << 30))
+    monkeypatch.setattr(jsonl, "_MIN_LINES_FOR_SPLITTER", 0)
+    meter = budget.BudgetMeter(budget.Budget(seconds=None, bytes=1 << 20))
+    with input_limits.enforce_budget_while_reading(meter):
+        load_from_bytes(json.dumps(ordinary_events(1)[0]).encode())
+    assert allocations
+    meter.check_limits()
