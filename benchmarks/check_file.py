@@ -51,15 +51,19 @@ def write_history(name: str, operations: int, path: Path) -> None:
         file.writelines(msgspec.json.encode(event) + b"\n" for event in HISTORIES[name](operations))
 
 
+def write_history_in_child(name: str, operations: int, path: Path) -> None:
+    """A measured command inherits the peak memory of this process, which therefore has to stay small."""
+    writer = multiprocessing.Process(target=write_history, args=(name, operations, path))
+    writer.start()
+    writer.join()
+    if writer.exitcode:
+        raise SystemExit(f"cannot generate the history {name}")
+
+
 def measure_check(name: str, operations: int) -> Cost:
     with tempfile.TemporaryDirectory(prefix="benchmark-check-") as folder:
         path = Path(folder) / "history.jsonl"
-        # A child inherits the peak memory of its parent, so this process has to stay small.
-        writer = multiprocessing.Process(target=write_history, args=(name, operations, path))
-        writer.start()
-        writer.join()
-        if writer.exitcode:
-            raise SystemExit(f"cannot generate the history {name}")
+        write_history_in_child(name, operations, path)
         command = [str(ROOT / "splitbrain"), "check", str(path), "--budget", "1200", "--json"]
         output = Path(folder) / "verdict.json"
         with output.open("wb") as file, subprocess.Popen(command, cwd=folder, stdout=file) as process:
