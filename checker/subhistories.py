@@ -12,7 +12,7 @@ from typing import overload
 import numpy as np
 
 from .history import ColumnarOperations, History, Op, renumber_ops_for_selected_rows
-from .history_columns import Columns
+from .history_columns import Columns, list_distinct_codes
 from .models.base import Model, needs_whole_history
 from .models.embedded_keys import has_keyed_and_unkeyed_operations
 from .models.user_model_validation import get_validated_partition_key, is_builtin_model
@@ -144,12 +144,16 @@ def split_into_independent_objects(history: History, model: Model) -> dict[Hasha
 
 
 def _split_columns_by_key(columns: Columns, inexact_ops: Mapping[int, Op]) -> dict[Hashable, Sequence[Op]]:
-    key_codes, first_rows, key_indices = np.unique(columns.key, return_index=True, return_inverse=True)
+    key_codes = list_distinct_codes(columns.key)
     decode_key = columns.values.frozen_value
     if len(key_codes) <= 1:
-        return {decode_key(int(code)): SelectedOperations(columns, inexact_ops, None) for code in key_codes}
+        return {decode_key(code): SelectedOperations(columns, inexact_ops, None) for code in key_codes}
+    # NumPy sorts integers of up to 16 bits in linear time.
+    index_by_code = np.zeros(key_codes[-1] + 1, dtype=np.min_scalar_type(len(key_codes)))
+    index_by_code[key_codes] = np.arange(len(key_codes))
+    key_indices = index_by_code[columns.key]
     rows_by_key = np.split(np.argsort(key_indices, kind="stable"), np.cumsum(np.bincount(key_indices))[:-1])
     return {
-        decode_key(int(key_codes[index])): SelectedOperations(columns, inexact_ops, rows_by_key[index])
-        for index in np.argsort(first_rows)
+        decode_key(key_codes[index]): SelectedOperations(columns, inexact_ops, rows_by_key[index])
+        for index in np.argsort([rows[0] for rows in rows_by_key])
     }

@@ -47,15 +47,17 @@ def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
     completed_rows = np.flatnonzero(columns.returned < NEVER)
     positions = np.concatenate([columns.invoked, columns.returned[completed_rows]])
     times = np.concatenate([columns.invoke_time, columns.return_time[completed_rows]])
-    rows = np.concatenate([np.arange(len(columns)), completed_rows])
 
-    timed_events = np.flatnonzero(times != UNKNOWN)
-    order = timed_events[np.argsort(positions[timed_events], kind="stable")]
-    decreases = np.flatnonzero(times[order][1:] < times[order][:-1])
+    order = np.argsort(positions, kind="stable")
+    if UNKNOWN in times:
+        order = order[times[order] != UNKNOWN]
+    ordered_times = times[order]
+    decreases = np.flatnonzero(ordered_times[1:] < ordered_times[:-1])
     if not len(decreases):
         return []
     previous_event, event = order[decreases[0]], order[decreases[0] + 1]
     # Only invocations have a stored line number, so a completion is reported by the line of its invocation.
+    rows = np.concatenate([np.arange(len(columns)), completed_rows])
     line = int(columns.line[rows[event]])
     if line == UNKNOWN:
         location = ""

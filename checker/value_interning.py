@@ -241,13 +241,17 @@ class ValueTable:
         result = []
         for value in values:
             kind = type(value)
-            if value is None:
-                code: int | None = NONE_CODE
-            elif kind is str or kind is int:
+            if kind is int or kind is str:
                 code = codes.get(value)
+                if code is None:
+                    code = codes[value] = len(stored)
+                    stored.append(value)
+                    forms.append(_STORED_AS_OBJECT)
+            elif value is None:
+                code = NONE_CODE
             elif kind is list and len(value) == 2 and type(value[0]) in _KEY_TYPES and type(value[1]) in _KEY_TYPES:
                 first = codes.get(value[0]) or self._intern_key(value[0])
-                pair = first << _CODE_BITS | (codes.get(value[1]) or self._intern_key(value[1]))
+                pair = first << _CODE_BITS | self._intern_key(value[1])
                 code = pair_codes.get(pair)
                 if code is None:
                     code = pair_codes[pair] = len(stored)
@@ -255,7 +259,7 @@ class ValueTable:
                     forms.append(_STORED_AS_PAIR)
             else:
                 code = self.intern(value)
-            result.append(self._intern_key(value) if code is None else code)
+            result.append(code)
         return result
 
     def _intern_key(self, value: int | str | None) -> int:

@@ -39,6 +39,8 @@ _COMPILED_FUNCTIONS = frozenset({"read", "write", "cas", "txn", msgspec.UNSET})
 class _ExtendedEvent(FastEvent, forbid_unknown_fields=False):
     """An event whose non-standard fields are decoded separately."""
 
+    final: Any = None
+
 
 _EXTENDED_DECODER = msgspec.json.Decoder(_ExtendedEvent)
 

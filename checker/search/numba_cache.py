@@ -11,6 +11,7 @@ from typing import Any
 
 from numba.core.caching import FunctionCache
 from numba.core.dispatcher import Dispatcher
+from numba.core.runtime import rtsys
 
 
 class _RecoveringCache(FunctionCache):
@@ -18,7 +19,10 @@ class _RecoveringCache(FunctionCache):
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
         try:
-            return super().load_overload(sig, target_context)  # type: ignore[no-untyped-call]
+            # Numba's own method first imports all that it can compile, including SciPy, which takes half a second.
+            # Compiled loops over integers need only its memory manager.
+            rtsys.initialize(target_context)  # type: ignore[no-untyped-call]
+            return self._load_overload(sig, target_context)  # type: ignore[no-untyped-call]
         except Exception:  # noqa: BLE001 - unpickling can raise any exception
             self._discard_index()
             return None
