@@ -51,17 +51,24 @@ operation, or None if the operation cannot have returned its result in that stat
 'invalid'
 """
 
-from .budget import Budget
-from .check import Interrupted, check
+import importlib.util
+import sys
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
 from .explain import rules
-from .history import History, HistoryError, Op
-from .ignored_input import Ignored
-from .models.base import Model, ModelError
-from .models.catalog import MODELS, make_model
-from .recorder import HistoryWriter
-from .scheduling.scheduler import Progress
-from .streaming import Checker
-from .verdict import Verdict
+
+if TYPE_CHECKING:
+    from .budget import Budget
+    from .check import Interrupted, check
+    from .history import History, HistoryError, Op
+    from .ignored_input import Ignored
+    from .models.base import Model, ModelError
+    from .models.catalog import MODELS, make_model
+    from .recorder import HistoryWriter
+    from .scheduling.scheduler import Progress
+    from .streaming import Checker
+    from .verdict import Verdict
 
 __all__ = [
     "MODELS",
@@ -81,3 +88,43 @@ __all__ = [
     "make_model",
     "rules",
 ]
+
+_MODULE_BY_NAME = {
+    "Budget": "budget",
+    "Interrupted": "check",
+    "check": "check",
+    "History": "history",
+    "HistoryError": "history",
+    "Op": "history",
+    "Ignored": "ignored_input",
+    "Model": "models.base",
+    "ModelError": "models.base",
+    "MODELS": "models.catalog",
+    "make_model": "models.catalog",
+    "HistoryWriter": "recorder",
+    "Progress": "scheduling.scheduler",
+    "Checker": "streaming",
+    "Verdict": "verdict",
+}
+
+
+class _LazyPackage(ModuleType):
+    """Imports each name on first use, so that importing one small module does not load NumPy and all models."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name in _MODULE_BY_NAME:
+            return getattr(importlib.import_module(f"{__name__}.{_MODULE_BY_NAME[name]}"), name)
+        if name.isidentifier() and not name.startswith("_") and importlib.util.find_spec(f"{__name__}.{name}"):
+            return importlib.import_module(f"{__name__}.{name}")
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        # Importing the module `check` must not hide the function `check`.
+        if name not in _MODULE_BY_NAME or not isinstance(value, ModuleType):
+            super().__setattr__(name, value)
+
+    def __dir__(self) -> list[str]:
+        return sorted({*super().__dir__(), *__all__})
+
+
+sys.modules[__name__].__class__ = _LazyPackage

@@ -3,8 +3,8 @@
 Fast algorithms run on all keys first. The keys that are still undecided then share the remaining time. This way, a key
 that is slow to check cannot hide an obvious violation on another key.
 
-`algorithms.py` checks a single key, and `explain/explanation.py` explains a
-violation.
+`algorithms.py` checks a single key, and `explain/explanation.py` explains a violation. The modules that explain
+are imported only when there is one.
 """
 
 from __future__ import annotations
@@ -18,10 +18,6 @@ import msgspec
 
 from . import algorithms
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
-from .explain import explanation
-from .explain.sufficiency import verify_counterexample
-from .fate.classifier import Classifier
-from .fate.verdicts import add_fate
 from .history import History, Op, require_history_instance
 from .leases import anomalies as lease_anomalies
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
@@ -133,8 +129,7 @@ def check(
 
     try:
         attempt.explain(meter, history.final_indexes)
-        with warn_about_errors(verdict):
-            verify_counterexample(verdict, keyed, model, partial(_recheck, model), meter.budget.seconds)
+        _verify_proof(verdict, keyed, model, meter)
         if witness:
             attempt.add_witness(meter)
     except KeyboardInterrupt:
@@ -142,6 +137,15 @@ def check(
     if require_success:
         return downgrade_if_untested(verdict, attempt.interpretation.history, attempt.model)
     return verdict
+
+
+def _verify_proof(verdict: Verdict, keyed: History, model: Model, meter: BudgetMeter) -> None:
+    if verdict.verdict != INVALID:
+        return
+    from .explain.sufficiency import verify_counterexample
+
+    with warn_about_errors(verdict):
+        verify_counterexample(verdict, keyed, model, partial(_recheck, model), meter.budget.seconds)
 
 
 def _recheck(model: Model, keyed: History, meter: BudgetMeter) -> str:
@@ -165,7 +169,11 @@ class _InterpretationVerdict(msgspec.Struct):
     key_checks: list[KeyCheck] | None = None
 
     def explain(self, meter: BudgetMeter, final_indexes: Collection[int]) -> None:
+        if self.verdict.verdict != INVALID:
+            return
         if self.key_checks is None:
+            from .fate.verdicts import add_fate
+
             add_fate(self.verdict, self.interpretation.history, self.model, final_indexes, meter.budget.seconds)
         elif not self.verdict.explanation:
             _add_explanation(self.verdict, self.model, self.key_checks, meter, final_indexes)
@@ -520,6 +528,9 @@ def _mark_keys_interrupted(key_checks: Sequence[KeyCheck]) -> None:
 def _add_explanation(
     verdict: Verdict, model: Model, key_checks: Sequence[KeyCheck], meter: BudgetMeter, final_indexes: Collection[int]
 ) -> None:
+    from .explain import explanation
+    from .fate.classifier import Classifier
+
     invalid_objects = {
         key_check.key: explanation.InvalidObject(key_check.operations, key_check.result.outcome.evidence)
         for key_check in key_checks

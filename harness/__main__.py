@@ -20,14 +20,11 @@ from rich.markup import escape
 from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.exceptions import TyperException
 
-from splitbrain.checker import HistoryError
 from splitbrain.checker.garbage_collection import pause_cycle_collector
 from splitbrain.checker.terminal_escaping import escape_unencodable_output, print_to_stderr
-from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
+from splitbrain.harness.commands.plain_values import install_plain_conversion
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM, PROGRAM_NAME, VERSION
 from splitbrain.harness.util.progress import EscapingFormatter
 from splitbrain.harness.util.secrets.references import hide_secrets_in_arguments
@@ -137,12 +134,6 @@ def run_command_line(arguments: list[str]) -> int:
         error.show()  # type: ignore[attr-defined]
         # Typer would exit with status 1 for some usage errors, but Splitbrain reserves 1 for "a violation was found".
         return EXIT_USAGE
-    except (UsageError, HistoryError) as error:
-        _print_error(str(error))
-        return EXIT_USAGE
-    except (ClusterError, ResultsWriteError) as error:
-        _print_error(str(error))
-        return EXIT_INFRASTRUCTURE
     except KeyboardInterrupt:
         _print_error("interrupted")
         return EXIT_INTERRUPTED
@@ -152,11 +143,23 @@ def run_command_line(arguments: list[str]) -> int:
         signals.redirect_to_devnull(1)
         return 0
     except Exception as error:  # noqa: BLE001 - an uncaught exception would exit with 1, which means a violation
-        return _report_unexpected_error(error, arguments)
+        return _report_error(error, arguments)
 
 
-def _report_unexpected_error(error: Exception, arguments: list[str]) -> int:
+def _report_error(error: Exception, arguments: list[str]) -> int:
     """Prints an exception that no command has handled, and returns the exit status for it."""
+    # These imports come late because `--help` needs neither NumPy nor msgspec.
+    from splitbrain.checker import HistoryError
+    from splitbrain.harness.cluster import ClusterError
+    from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
+    from splitbrain.harness.util.files import format_path_as_valid_unicode
+
+    if isinstance(error, UsageError | HistoryError):
+        _print_error(str(error))
+        return EXIT_USAGE
+    if isinstance(error, ClusterError | ResultsWriteError):
+        _print_error(str(error))
+        return EXIT_INFRASTRUCTURE
     if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
         _print_error(f"the disk is full: {error}")
         return EXIT_INFRASTRUCTURE
@@ -173,14 +176,17 @@ class TidyHelpCommand(TyperCommand):
     """A typer command whose help page is adjusted by `_adjust_options_for_help`."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _adjust_options_for_help(super().get_params(ctx))
+        return _adjust_options_for_help(install_plain_conversion(super().get_params(ctx)))
 
 
 class TidyHelpGroup(TyperGroup):
-    """A typer group whose help page is adjusted by `_adjust_options_for_help`."""
-
     def get_params(self, ctx: Any) -> list[Any]:
-        return _adjust_options_for_help(super().get_params(ctx))
+        return install_plain_conversion(super().get_params(ctx))
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        from splitbrain.harness.commands.help_page import print_command_overview
+
+        print_command_overview(self, ctx)
 
 
 def _adjust_options_for_help(params: list[Any]) -> list[Any]:
@@ -220,6 +226,8 @@ def build_app(arguments: list[str]) -> typer.Typer:
     panel = ""
     for name, command in COMMANDS.items():
         panel = HELP_PANELS.get(name, panel)
+        if name != requested and arguments[:1] == [requested]:
+            continue  # Only `splitbrain --help` lists the other commands.
         help_text, function, settings = command.summary, _placeholder_for_unloaded_command, None
         if name == requested:
             with pause_cycle_collector():

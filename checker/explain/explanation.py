@@ -25,7 +25,8 @@ from .. import algorithms
 from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..fate.classifier import Case, Classifier
 from ..fate.description import describe_case
-from ..fate.verdicts import RULE_BY_ANOMALY, describe_counterexample
+from ..fate.record import RULE_BY_ANOMALY
+from ..fate.verdicts import describe_counterexample
 from ..history import FAIL, OK, Op
 from ..models.base import Model, State
 from ..models.lists import AppendList

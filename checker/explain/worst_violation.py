@@ -26,8 +26,8 @@ from .. import algorithms
 from ..budget import BudgetMeter
 from ..fate.classifier import LASTING, LOSSES, Case
 from ..fate.evidence import has_enough_readers
+from ..fate.record import RULE_BY_ANOMALY
 from ..fate.trace import get_end
-from ..fate.verdicts import RULE_BY_ANOMALY
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.lists import AppendList

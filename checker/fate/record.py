@@ -7,6 +7,8 @@ from typing import Any
 
 import msgspec
 
+from ..explain import rules
+
 
 class Anomaly(enum.StrEnum):
     """What happened to an update, from worst to mildest."""
@@ -19,6 +21,16 @@ class Anomaly(enum.StrEnum):
     VANISHED = "vanished"  # It was read and is gone, but was never acknowledged.
     STALE = "stale"
     UNDECIDED = "undecided"  # A response lacks it, and nothing shows whether it was late or lost.
+
+
+RULE_BY_ANOMALY = {
+    Anomaly.LOST: rules.LOST,
+    Anomaly.RESURRECTED: rules.LOST,  # One bug may lose writes in one run, and only deletes in the next.
+    Anomaly.DIVERGED: rules.DIVERGED,
+    Anomaly.VANISHED: rules.VANISHED,
+    Anomaly.STALE: rules.STALE,
+    Anomaly.UNDECIDED: rules.STALE_OR_LOST,
+}
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,16 +17,8 @@ from .classifier import LASTING, LOSSES, Case, Classifier, compute_op_limit
 from .data_types import TRANSACTION_MODELS, split_transactions
 from .description import describe_case, describe_operations
 from .evidence import Reads
-from .record import Anomaly, Fate
+from .record import RULE_BY_ANOMALY, Anomaly, Fate
 
-RULE_BY_ANOMALY = {
-    Anomaly.LOST: rules.LOST,
-    Anomaly.RESURRECTED: rules.LOST,  # One bug may lose writes in one run, and only deletes in the next.
-    Anomaly.DIVERGED: rules.DIVERGED,
-    Anomaly.VANISHED: rules.VANISHED,
-    Anomaly.STALE: rules.STALE,
-    Anomaly.UNDECIDED: rules.STALE_OR_LOST,
-}
 _SCAN_SPEEDUP = 10  # Skipping a transaction is about this much faster than tracing it.
 _LOST_ELEMENTS = "lost"  # the rule of set-full, which is Jepsen's name
 _SYMPTOMS = {*RULE_BY_ANOMALY.values(), *rules.SYMPTOMS, _LOST_ELEMENTS, "read-your-writes", "monotonic-reads"}

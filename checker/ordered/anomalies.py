@@ -14,8 +14,7 @@ from ..explain.text_formatting import (
     format_invocation_time,
     shorten_with_ellipsis,
 )
-from ..fate.record import Fate
-from ..fate.verdicts import RULE_BY_ANOMALY
+from ..fate.record import RULE_BY_ANOMALY, Fate
 from ..history import OK, Op
 from ..occurrence import Occurrence, add_loss_windows, measure_window, sample_evenly
 from ..verdict import INVALID, Verdict

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ..fate.classifier import Classifier
 from ..fate.description import describe_case
-from ..fate.verdicts import RULE_BY_ANOMALY
+from ..fate.record import RULE_BY_ANOMALY
 from ..history import INFO, History, Op
 from ..history_columns import NEVER
 from ..models.registers import Register

@@ -23,7 +23,6 @@ from .anomalies import ALGORITHM, REVISION_REUSED, REVISION_WENT_BACK, WRONG_VER
 from .blame import DURING_REQUEST, Mismatch, blame_count, blame_mismatch
 from .calls import decode_calls, split_into_rounds
 from .counterexample import Trial, complete_counterexample
-from .fates import report_wrong_gets
 from .linearization import can_guess_order
 from .losses import report_rollback
 from .read_after_write import UNCHECKED_WARNING, find_wrong_reads, has_unchecked_parts, split_into_plain_calls
@@ -170,6 +169,8 @@ class _HistoryCheck:
 
     def classify_wrong_gets(self) -> None:
         if self._wrong_gets:
+            from .fates import report_wrong_gets  # Imported late because only violations need the classifier.
+
             last_rows = [rows for rows in self._rounds.values() if len(rows) <= MAX_ROUND_LENGTH][-_LAST_ROUNDS:]
             last_rounds = [self._build_round(rows, Anomalies(())) for rows in last_rows]
             report_wrong_gets(self._wrong_gets, last_rounds, self._history, self.anomalies, self._wrong_reads)

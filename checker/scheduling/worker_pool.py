@@ -15,7 +15,6 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import gc
-import multiprocessing
 import os
 import pickle
 import resource
@@ -23,9 +22,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from multiprocessing.connection import Connection, wait
-from multiprocessing.process import BaseProcess
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..budget import Budget, BudgetMeter
 from ..history import Op
@@ -33,6 +30,10 @@ from ..models.base import Model
 from ..verdict import GaveUp
 from . import key_check
 from .key_check import KeyCheck, KeyResult
+
+if TYPE_CHECKING:  # `multiprocessing` is imported late, because a short check starts no workers.
+    from multiprocessing.connection import Connection
+    from multiprocessing.process import BaseProcess
 
 IN_PROCESS_SECONDS = 0.1
 """How long keys are checked in this process before workers are started. Starting workers takes about as long."""
@@ -95,6 +96,8 @@ def can_use_workers(model: Model, *, requested: bool) -> bool:
     Where fork is unavailable, workers are used only on request, because each worker has to import the main script
     again. A script without an `if __name__ == "__main__"` guard would then do all its work twice.
     """
+    import multiprocessing
+
     if multiprocessing.current_process().daemon:
         return False  # This process is a worker itself, and daemonic processes may not have children.
     if can_fork():
@@ -112,6 +115,8 @@ class KeyWorkerPool:
     def __init__(
         self, model: Model, checks: Sequence[KeyCheck], *, workers: int, hard: bool, meter: BudgetMeter
     ) -> None:
+        import multiprocessing
+
         self._checks = checks
         self._meter = meter
         self._worker_count = min(workers, len(checks))
@@ -136,6 +141,8 @@ class KeyWorkerPool:
 
         `make_share` returns the budget for the next key, given how many keys are unfinished.
         """
+        from multiprocessing.connection import Connection, wait
+
         pending = list(reversed(range(len(self._checks))))
         try:
             while pending or self._running:

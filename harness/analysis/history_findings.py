@@ -15,8 +15,8 @@ from msgspec.structs import asdict, replace
 from splitbrain.checker import History, Verdict, rules
 from splitbrain.checker.fate.classifier import Classifier
 from splitbrain.checker.fate.description import write_headline
-from splitbrain.checker.fate.record import Anomaly
-from splitbrain.checker.fate.verdicts import RULE_BY_ANOMALY, classify_invalid_keys
+from splitbrain.checker.fate.record import RULE_BY_ANOMALY, Anomaly
+from splitbrain.checker.fate.verdicts import classify_invalid_keys
 from splitbrain.checker.leases import anomalies as lease_anomalies
 from splitbrain.checker.ordered.anomalies import IGNORED_CONDITIONS
 from splitbrain.checker.verdict import SUPPORTING

@@ -1,4 +1,7 @@
-"""Implements `splitbrain check`, which decides whether recorded histories are linearizable."""
+"""Implements `splitbrain check`, which decides whether recorded histories are linearizable.
+
+What only reports, violations or --follow need is imported late, because imports take most of a short check's time.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,6 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
-from splitbrain.checker.fate.description import list_fate_lines
 from splitbrain.checker.file_check import (
     check_file,
     parse_memory_size,
@@ -24,15 +26,11 @@ from splitbrain.checker.file_check import (
     report_data_lost_in_format_conversion,
     resolve_model,
 )
-from splitbrain.checker.follow import FollowOptions, check_growing_history_file
-from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
 from splitbrain.checker.formats.field_roles import parse_field_options
 from splitbrain.checker.formats.folders import list_unread_files
 from splitbrain.checker.models.catalog import find_declared_model
 from splitbrain.checker.questions import InputError
 from splitbrain.checker.terminal_escaping import escape_single_line
-from splitbrain.harness.adapters.api import READ_AFTER_WRITE
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import (
     AllowTornTailOption,
@@ -77,14 +75,13 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     print_verdict,
 )
-from splitbrain.harness.reports.text.findings import split_explanation_into_short_lines
+from splitbrain.harness.reports.text.sentences import split_explanation_into_short_lines
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.text import format_count
-from splitbrain.workloads.catalog import WORKLOADS
 
 HELP = """Decide whether a recorded history is linearizable, or whether its transactions are consistent.
 
@@ -152,7 +149,7 @@ def check_recorded_histories(
     json: JsonOption = False,
 ) -> None:
     require_positive_options(budget=seconds, idle=idle, steps=steps, workers=workers)
-    if workload is not None and workload not in WORKLOADS:
+    if workload is not None:
         require_known_workload(workload, files)
     model_options = {
         "meaning": ",".join(meaning or ()),
@@ -263,7 +260,9 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
 
 def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
     """Imports a history into a new folder below `out`, checks it, and writes its report there."""
-    # The report's libraries take a second to import, and most checks do not need them.
+    from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
+    from splitbrain.harness.adapters.api import READ_AFTER_WRITE
+    from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
     from splitbrain.harness.runner.external_history import import_history, write_report_for_imported_history
 
     with _add_file_name_to_errors(file, settings):
@@ -415,6 +414,8 @@ def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProg
 
 
 def _check_growing_file(file: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict:
+    from splitbrain.checker.follow import FollowOptions, check_growing_history_file
+
     model: Model | None = None
     if settings.model_name is not None:
         model = resolve_model(settings.model_name, settings.initial_value, settings.model_options)
@@ -442,6 +443,8 @@ def _print_checker_verdict(verdict: Verdict) -> None:
     if verdict.verdict == "invalid" and headline:
         headline, *details = split_explanation_into_short_lines(headline)
         if verdict.fate is not None:
+            from splitbrain.checker.fate.description import list_fate_lines
+
             proof = [line for line in (headline, *details) if not verdict.fate.headline.startswith(line.rstrip("."))]
             headline, details = verdict.fate.headline, [*list_fate_lines(verdict.fate), *proof]
     elif verdict.verdict == "unknown":

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from rich.console import Console
 
 from splitbrain.checker import Progress
-from splitbrain.checker.follow import FollowProgress
 from splitbrain.harness.util.progress import ProgressBar
 from splitbrain.harness.util.text import format_count
+
+if TYPE_CHECKING:
+    from splitbrain.checker.follow import FollowProgress
 
 TERMINAL_DELAY_SECONDS = 0.3  # A check that ends sooner than this shows no progress bar at all.
 TERMINAL_INTERVAL_SECONDS = 0.1
@@ -25,8 +28,7 @@ class CheckProgressDisplay:
         self._started_at = time.monotonic()
         delay_seconds = TERMINAL_DELAY_SECONDS if console.is_terminal else LOG_INTERVAL_SECONDS
         self._next_update_at = self._started_at + delay_seconds
-        # The bar must not start a thread, because the checker forks, which is safe only in a single-threaded process.
-        self._bar = ProgressBar(console, "{task.completed:,.0f} {task.description}", threaded=False)
+        self._bar: ProgressBar | None = None
 
     def show_check_progress(self, progress: Progress) -> None:
         status = f"of {format_count(progress.operations, 'operation')}"
@@ -39,7 +41,8 @@ class CheckProgressDisplay:
         self._redraw_if_due(progress.operations, None, f"operations, {waiting} for older operations to end")
 
     def remove_progress_bar(self) -> None:
-        self._bar.stop()
+        if self._bar is not None:
+            self._bar.stop()
 
     def _redraw_if_due(self, completed: int, total: int | None, status: str) -> None:
         now = time.monotonic()
@@ -47,6 +50,9 @@ class CheckProgressDisplay:
             return
         if self._console.is_terminal:
             self._next_update_at = now + TERMINAL_INTERVAL_SECONDS
+            if self._bar is None:
+                # The bar must not start a thread, because the checker forks, which is safe only with a single thread.
+                self._bar = ProgressBar(self._console, "{task.completed:,.0f} {task.description}", threaded=False)
             self._bar.update_progress(completed, total, status)
         else:
             self._next_update_at = now + LOG_INTERVAL_SECONDS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 import typer
@@ -15,7 +15,9 @@ from splitbrain.checker.file_check import ORDERS, parse_initial_value, resolve_m
 from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.user_models import is_model_file_path
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.workloads.catalog import WORKLOADS
+
+if TYPE_CHECKING:
+    from splitbrain.workloads.workload import Workload
 
 # `rich_help_panel` starts a new section in `--help`. The options that follow are listed in the same section.
 ModelOption = Annotated[
@@ -131,11 +133,20 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     given_options: list[str]  # The user's options, which a command that answers a question repeats.
 
     @property
+    def known_workload(self) -> Workload | None:
+        """Returns the workload that --workload names, unless only the history knows that name."""
+        if self.workload is None:
+            return None
+        from splitbrain.workloads.catalog import WORKLOADS  # The check of a plain file needs no workloads.
+
+        return WORKLOADS.get(self.workload)
+
+    @property
     def model_name(self) -> str | None:
         """Returns the model from --model or --workload, or None if the checker has to choose a model."""
         if self.model:
             return self.model
-        return WORKLOADS[self.workload].model if self.workload in WORKLOADS else None
+        return self.known_workload.model if self.known_workload else None
 
     @property
     def initial_value(self) -> object:
@@ -185,7 +196,7 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def _workload_options(self) -> Mapping[str, Any]:
-        return WORKLOADS[self.workload].options if self.workload in WORKLOADS and not self.model else {}
+        return self.known_workload.options if self.known_workload and not self.model else {}
 
 
 def list_given_options(context: typer.Context) -> list[str]:
@@ -228,7 +239,7 @@ def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
     if settings.report_folder is not None and settings.follow_idle_seconds is not None:
         raise UsageError("--report needs a complete history: omit --follow, or check again when the file is complete")
     initial_value = settings.initial_value
-    if settings.workload in WORKLOADS and settings.model is None and WORKLOADS[settings.workload].invariants:
+    if settings.known_workload and settings.model is None and settings.known_workload.invariants:
         if settings.overrides_check_of_run:
             raise UsageError(
                 f"the workload {settings.workload} is checked by its invariants, which take no options: omit --init,"

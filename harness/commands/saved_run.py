@@ -1,6 +1,8 @@
 """Lets `splitbrain check` recheck the history in a run's results folder.
 
 A run may mix several workloads in one history. As in the original run, each workload is checked separately.
+
+The parts of the harness that only runs need are imported late: they take longer than the check of a plain file.
 """
 
 from __future__ import annotations
@@ -15,26 +17,11 @@ from splitbrain.checker import History, HistoryError, Model, Verdict, check
 from splitbrain.checker.file_check import read_history
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.checker.untested_history import downgrade_if_untested
-from splitbrain.harness.adapters.declarations.consistency_levels import (
-    explain_why_workload_is_unsupported,
-    parse_consistency_model,
-)
-from splitbrain.harness.analysis.consistency import (
-    LEVELS_WITH_FRESH_READS,
-    LINEARIZABLE,
-    SESSION_CONSISTENCY_LEVELS,
-    check_workload_history,
-    get_required_consistency_model,
-)
-from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import CheckSettings
-from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
 # To check a saved run again, `splitbrain check` needs these fields in every event of the run's history. A history that
@@ -57,7 +44,7 @@ class _EventWorkload(msgspec.Struct):
 
 
 class _StoredPlanFields(msgspec.Struct, frozen=True):
-    consistency_model: str = msgspec.field(default=LINEARIZABLE, name="promises")
+    consistency_model: str = msgspec.field(default="linearizable", name="promises")
     workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
 
 
@@ -81,6 +68,8 @@ def _read_run_of_history(history: Path) -> _StoredRunFields | None:
         run = msgspec.json.decode((history.parent / "run.json").read_bytes(), type=_StoredRunFields)
     except (OSError, msgspec.DecodeError):
         return None
+    from splitbrain.harness.analysis.legacy_results import load_stored_findings
+
     run.findings = load_stored_findings(run)
     return run
 
@@ -102,6 +91,8 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(exact_copy, settings.workload)]
     if settings.workload is not None or not (path / "run.json").is_file():
         return [HistoryToCheck(history, settings.workload)]
+    from splitbrain.workloads.catalog import WORKLOADS
+
     load_error = load_user_workloads_of_saved_run(path)
     present = _read_workload_names(history)
     # Do not silently check only a part of the history. Suppose that it contains the workloads A and B, and that the
@@ -119,6 +110,10 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
 
 def require_known_workload(name: str, files: list[Path]) -> None:
     """Raises `UsageError` unless the workload is built in, belongs to one of the runs, or occurs in a file."""
+    from splitbrain.workloads.catalog import WORKLOADS
+
+    if name in WORKLOADS:
+        return
     names: set[str] = set()
     for file in files:
         load_user_workloads_of_saved_run(file)
@@ -128,11 +123,13 @@ def require_known_workload(name: str, files: list[Path]) -> None:
     require_known_name("workload", name, [*WORKLOADS, *names])
 
 
-def load_user_workloads_of_saved_run(path: Path) -> UserWorkloadError | None:
+def load_user_workloads_of_saved_run(path: Path) -> Exception | None:
     """Loads the user-defined workloads that a run used. `path` is the run's folder or its history file.
 
     If a workload file cannot be loaded, the error is returned instead of raised.
     """
+    from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
+
     run = _read_run_of_history(path / HISTORY_FILE if path.is_dir() else path) or _StoredRunFields()
     load_error = None
     for workload_file in run.plan.workload_files:
@@ -166,6 +163,8 @@ def describe_violation_not_visible_in_history(history: Path) -> str | None:
     violations = [finding for finding in run.findings if finding.outcome == Outcome.VIOLATION]
     if not violations or any(finding.check == Check.HISTORY for finding in violations):
         return None
+    from splitbrain.harness.reports.text.findings import format_finding_as_line
+
     page = history.with_name("report.html")
     location = escape_single_line(page if page.is_file() else history.parent)
     reason = format_finding_as_line(violations[0])
@@ -178,18 +177,30 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
     Returns None if `splitbrain run` did not record the history, or if the user's options request a different check.
     """
     run = _read_run_of_history(history)
-    if run is None or run.imported_from or settings.workload not in WORKLOADS or settings.overrides_check_of_run:
+    if run is None or run.imported_from or settings.known_workload is None or settings.overrides_check_of_run:
         return None
     if settings.store_consistency is None:
         return run.plan.consistency_model
+    from splitbrain.harness.adapters.declarations.consistency_levels import (
+        explain_why_workload_is_unsupported,
+        parse_consistency_model,
+    )
+
     level = parse_consistency_model(settings.store_consistency)
-    if reason := explain_why_workload_is_unsupported(WORKLOADS[settings.workload], level):
+    if reason := explain_why_workload_is_unsupported(settings.known_workload, level):
         raise UsageError(f"workload {settings.workload!r} {reason}; --workload selects another workload of this run")
     return level
 
 
 def _list_missing_allowances(history: Path, workload: str, level: str) -> list[str]:
     """Says what a run at this level would have done for the store, and the recorded run has not."""
+    from splitbrain.harness.analysis.consistency import (
+        LEVELS_WITH_FRESH_READS,
+        LINEARIZABLE,
+        SESSION_CONSISTENCY_LEVELS,
+        get_required_consistency_model,
+    )
+
     run_level = (_read_run_of_history(history) or _StoredRunFields()).plan.consistency_model
     recorded, checked = (get_required_consistency_model(workload, each) for each in (run_level, level))
     omissions = []
@@ -213,7 +224,7 @@ def recheck_history_with_run_settings(
     consistency_model = find_run_consistency_model(history, settings)
     if consistency_model is None or settings.workload is None:
         return None
-    # This import is slow, and is needed only for histories that Splitbrain itself has recorded.
+    from splitbrain.harness.analysis.consistency import check_workload_history
     from splitbrain.harness.driver.recorder import decode_json_lines
 
     # The file is parsed twice. `read_history` comes first, because it reports the line of a syntax error and respects

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
@@ -12,12 +12,14 @@ from rich.console import Console
 from rich.markup import escape
 
 from splitbrain.checker import terminal_escaping
-from splitbrain.harness.analysis.client_errors import ClientError, select_client_errors_to_show
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.signals import redirect_to_devnull
 from splitbrain.harness.util.text import escape_for_terminal
+
+if TYPE_CHECKING:
+    from splitbrain.harness.analysis.client_errors import ClientError
 
 EXIT_INTERRUPTED = 3
 LABEL_WIDTH = 12
@@ -86,6 +88,8 @@ def print_lines_with_label(label: str, *lines: str) -> None:
 
 def print_client_errors(errors: Iterable[ClientError], outcome: Outcome) -> None:
     """Prints the most frequent errors of a run's clients, one per line."""
+    from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
+
     for index, error in enumerate(select_client_errors_to_show(errors, outcome)):
         label = "errors" if index == 0 else ""
         source = "adapter bug: " if error.in_adapter else ""

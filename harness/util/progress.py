@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
-from rich.progress import BarColumn, Progress, TaskID, TextColumn
 from rich.text import Text
 
 from splitbrain.harness.util.text import escape_for_terminal
+
+if TYPE_CHECKING:
+    from rich.progress import TaskID
 
 # The interval between progress lines when stderr is not a terminal. A simulated run measures it in simulated time.
 LINE_INTERVAL_SECONDS = 5.0
@@ -101,6 +103,8 @@ class ProgressBar(ProgressReporter):
     """
 
     def __init__(self, console: Console, text_format: str = SECONDS_BAR_FORMAT, *, threaded: bool = True) -> None:
+        from rich.progress import BarColumn, Progress, TextColumn  # Short commands draw no bar.
+
         columns = BarColumn(bar_width=24), TextColumn(text_format, markup=False)
         self._progress = Progress(*columns, console=console, transient=True, auto_refresh=threaded)
         self._is_threaded = threaded

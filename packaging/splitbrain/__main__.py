@@ -3,6 +3,7 @@
 import sys
 from typing import NoReturn
 
+from splitbrain.checker.garbage_collection import pause_cycle_collector
 from splitbrain.harness.util.operating_system import explain_why_splitbrain_cannot_start
 
 EXIT_INFRASTRUCTURE = 4
@@ -13,7 +14,8 @@ def main() -> NoReturn:
         print(f"splitbrain: {explanation}", file=sys.stderr)
         sys.exit(EXIT_INFRASTRUCTURE)
     # This import comes late because it fails on Windows.
-    from splitbrain.harness import __main__ as command_line
+    with pause_cycle_collector():
+        from splitbrain.harness import __main__ as command_line
 
     command_line.main()
 

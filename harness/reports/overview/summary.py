@@ -22,11 +22,11 @@ from splitbrain.harness.reports.text.findings import (
     describe_failure_signature,
     format_finding_as_line,
     format_finding_for_terminal,
-    split_explanation_into_short_lines,
 )
 from splitbrain.harness.reports.text.operations import ELLIPSIS
 from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.reports.text.rules import RuleDescription, find_violated_rule
+from splitbrain.harness.reports.text.sentences import split_explanation_into_short_lines
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM

@@ -19,8 +19,10 @@ from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.sentences import (
+    CLAUSE_GAP,
+    MAX_VERDICT_LINE_LENGTH,
     SENTENCE_GAP,
-    capitalize_sentence,
+    split_explanation_into_short_lines,
     split_outside_quotes_and_brackets,
 )
 from splitbrain.workloads.catalog import WORKLOADS
@@ -29,8 +31,6 @@ from splitbrain.workloads.watch import WATCH_GUARANTEES
 
 # The length above which a line of a verdict is split. It leaves room for a label such as "violation" on a terminal with
 # 120 columns.
-MAX_VERDICT_LINE_LENGTH = 108
-CLAUSE_GAP = r"[:;] "
 
 EXPECTED_VIOLATION_NOTE = (
     "expected: a disk lied about its syncs, which no protocol of this kind survives; what follows shows that it is seen"
@@ -121,23 +121,6 @@ def format_finding_for_terminal(finding: Finding) -> list[str]:
         first_clause, *other_clauses = split_outside_quotes_and_brackets(summary, CLAUSE_GAP)
         return [_prefix_with_check(finding, first_clause), *other_clauses]
     return split_outside_quotes_and_brackets(first_line, SENTENCE_GAP)
-
-
-def split_explanation_into_short_lines(explanation: str) -> list[str]:
-    """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
-    facts = []
-    for line in explanation.splitlines():
-        for sentence in split_outside_quotes_and_brackets(line, SENTENCE_GAP):
-            if len(sentence) <= MAX_VERDICT_LINE_LENGTH:
-                facts.append(sentence)
-                continue
-            *leading_clauses, last_clause = split_outside_quotes_and_brackets(sentence, CLAUSE_GAP)
-            label = ""
-            if leading_clauses and " " not in leading_clauses[0] and sentence.startswith(f"{leading_clauses[0]}: "):
-                label = f"{leading_clauses.pop(0)}: "
-            clauses = [*(f"{clause}." for clause in leading_clauses), last_clause]
-            facts += [label + clauses[0], *map(capitalize_sentence, clauses[1:])]
-    return facts
 
 
 def _is_order_checked(workload: str) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 
+MAX_VERDICT_LINE_LENGTH = 108
+CLAUSE_GAP = r"[:;] "
 SENTENCE_GAP = re.compile(r"(?:(?<=[.!?])|(?<=\.\)))\s+(?=[A-Z\"'(])")
 STARTS_WITH_NODE_OR_KEY = re.compile(r"[a-z]+\d")
 
@@ -32,6 +34,23 @@ def split_outside_quotes_and_brackets(text: str, separator: str | re.Pattern[str
         part, text = split
         parts.append(part)
     return [*parts, text]
+
+
+def split_explanation_into_short_lines(explanation: str) -> list[str]:
+    """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
+    facts = []
+    for line in explanation.splitlines():
+        for sentence in split_outside_quotes_and_brackets(line, SENTENCE_GAP):
+            if len(sentence) <= MAX_VERDICT_LINE_LENGTH:
+                facts.append(sentence)
+                continue
+            *leading_clauses, last_clause = split_outside_quotes_and_brackets(sentence, CLAUSE_GAP)
+            label = ""
+            if leading_clauses and " " not in leading_clauses[0] and sentence.startswith(f"{leading_clauses[0]}: "):
+                label = f"{leading_clauses.pop(0)}: "
+            clauses = [*(f"{clause}." for clause in leading_clauses), last_clause]
+            facts += [label + clauses[0], *map(capitalize_sentence, clauses[1:])]
+    return facts
 
 
 def _has_balanced_delimiters(text: str) -> bool:

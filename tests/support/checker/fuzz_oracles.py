@@ -47,7 +47,7 @@ def _skip(*_arguments: object) -> None:
     """Replaces the explanations, which take most of the time and cannot change a verdict."""
 
 
-@patch.multiple(sys.modules[check.__module__], _add_explanation=_skip, verify_counterexample=_skip)
+@patch.multiple(sys.modules[check.__module__], _add_explanation=_skip, _verify_proof=_skip)
 def compare_with_oracle(name: str, seeds: range) -> tuple[Counter[str], list[int]]:
     """Counts the checker's verdicts, and lists the seeds on which the oracle disagrees."""
     verdicts: Counter[str] = Counter()

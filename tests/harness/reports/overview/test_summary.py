@@ -6,7 +6,8 @@ from splitbrain.harness.reports.overview.responses import describe_response
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report
-from splitbrain.harness.reports.text.findings import describe_failure_signature, split_explanation_into_short_lines
+from splitbrain.harness.reports.text.findings import describe_failure_signature
+from splitbrain.harness.reports.text.sentences import split_explanation_into_short_lines
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 

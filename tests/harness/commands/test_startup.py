@@ -1,0 +1,77 @@
+"""Tests that short commands import only what they use, and that the shortcuts for this change no behavior."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import typer
+from typer.exceptions import TyperException
+from typer.main import get_command
+
+from splitbrain.harness.__main__ import COMMANDS, build_app
+
+LIST_MODULES = """
+import atexit, sys
+atexit.register(lambda: print(*sys.modules))
+from splitbrain.__main__ import main
+main()
+"""
+NEVER_NEEDED = {
+    *("pydantic", "markdown_it", "rich.progress", "numba", "numpy.ma", "scipy", "pandas", "pyarrow", "docker", "ssl"),
+    "multiprocessing",
+    *("raftnode", "workloads", "harness.adapters", "harness.faults", "harness.config", "checker.streaming"),
+}
+
+
+def list_imported_modules(*arguments: str, status: int = 0) -> set[str]:
+    command = [sys.executable, "-P", "-c", LIST_MODULES, *arguments]
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert process.returncode == status, process.stderr
+    modules = {name.removeprefix("splitbrain.") for name in process.stdout.splitlines()[-1].split()}
+    assert "harness.__main__" in modules
+    return modules
+
+
+def test_help_imports_no_checker() -> None:
+    assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec"}
+
+
+@pytest.mark.parametrize(
+    "result,status,unneeded", [("null", 0, {"checker.explain.explanation", "checker.fate.classifier"}), ("7", 1, set())]
+)
+def test_check_of_a_file_imports_nothing_of_runs(result: str, status: int, unneeded: set[str], tmp_path: Path) -> None:
+    path = tmp_path / "history.jsonl"
+    path.write_text(f'{{"process":0,"type":"invoke","f":"read"}}\n{{"process":0,"type":"ok","value":{result}}}\n')
+    modules = list_imported_modules("check", str(path), "--budget", "600", "--model", "register", status=status)
+    assert not modules & (NEVER_NEEDED | unneeded)
+
+
+def test_checker_offers_the_function_check_even_if_its_module_is_imported_first() -> None:
+    code = "import splitbrain.checker.check, splitbrain.checker as c; assert callable(c.check) and c.recorder"
+    subprocess.run([sys.executable, "-P", "-c", code], check=True)
+
+
+def convert_or_describe_error(convert: Any, context: typer.Context, value: object) -> str:
+    try:
+        return repr(convert(context, value))
+    except TyperException as error:
+        return f"{type(error)}: {error}"
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_plain_values_are_converted_as_typer_does(name: str) -> None:
+    command = get_command(build_app([name])).commands[name]
+    context = typer.Context(command)
+    words = ["", "0", "007", "70000", "1.5", "-1", "1e3", "x", ".", __file__, "\udcff"]
+    for parameter in command.get_params(context):
+        if parameter.name == "help":
+            continue
+        values = [(), *([word] for word in words)] if parameter.multiple or parameter.nargs == -1 else words
+        for value in (None, parameter.default, *values):
+            expected = convert_or_describe_error(partial(type(parameter).process_value, parameter), context, value)
+            assert convert_or_describe_error(parameter.process_value, context, value) == expected, parameter.name
