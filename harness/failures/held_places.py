@@ -47,14 +47,14 @@ class HeldPlaces:
         self._holds = rank_holds(incident, Suspects(run, incident, self._steps), self._steps) if incident else []
         self._places = [each.hold.place for each in self._holds]
 
-    def build_episode(self, suspects: Sequence[Episode], place_count: int = FEW_PLACES) -> Episode:
+    def build_episode(self, suspects: Sequence[Episode], place_count: int) -> Episode:
         """Returns the fault of the most suspect hold, restricted to the most suspect places, or nothing.
 
         The node's next restart comes with it, since what a race has written to disk shows only then.
         """
         if not self._holds:
             return ()
-        held, hold, _ = self._holds[0]
+        held, hold = self._holds[0].step, self._holds[0].hold
         restarts = [
             step
             for step in self._steps
@@ -62,11 +62,12 @@ class HeldPlaces:
         ]
         ids = {split_round_from_id(step.fault_id)[0] for step in (held, *restarts[:1])}
         faults = [fault for episode in suspects for fault in episode if fault.id in ids]
-        return _restrict(faults, self._places[:place_count])
+        tied_count = sum(each.distance_ns == 0 for each in self._holds)
+        return _restrict(faults, self._places[: max(place_count, tied_count)])
 
     def is_main_suspect(self, suspects: Sequence[Episode]) -> bool:
         """Returns whether a hold was close to the damage, and the first episode begins with one of its faults."""
-        ids = {fault.id for fault in self.build_episode(suspects)}
+        ids = {fault.id for fault in self.build_episode(suspects, 1)}
         return bool(ids) and self._holds[0].is_close and suspects[0][0].id in ids
 
     def narrow(self, faults: Sequence[Fault]) -> Iterator[Episode]:

@@ -3,7 +3,7 @@
 An attempt is one run that stops at its first violation. The first attempt repeats the main suspect episode. But damage
 may show only in a later episode, or need a state that earlier ones have built up. So later attempts add more suspects,
 a heavier load and stand-ins, and end with the run as it was recorded. Then the series begins again, with longer runs
-and the next suspect. If threads were held, one attempt of each series holds only the most suspect places.
+and the next suspect. If threads were held, two attempts of each series hold only the most suspect places.
 """
 
 from __future__ import annotations
@@ -110,8 +110,11 @@ def plan_attempts(scenario: Scenario, run: RunFiles) -> Iterator[list[Scenario]]
         series.append(_build_attempt(alternating, suspects[:1], stretch))
         if len(suspects) > FEW_SUSPECTS:
             series.append(_build_attempt(usual, suspects[: MANY_SUSPECTS * (number + 1)], stretch))
-        if holds := places.build_episode(suspects, FEW_PLACES ** (number + 1)):
-            series.insert(0 if places.is_main_suspect(suspects) else 1, _build_attempt(usual, [holds], stretch))
+        if holds := places.build_episode(suspects, 1):
+            wider = places.build_episode(suspects, FEW_PLACES ** (number + 1))
+            first, second = (0, 1) if places.is_main_suspect(suspects) else (1, len(series) + 1)
+            series.insert(first, _build_attempt(usual, [holds], stretch))
+            series.insert(second, _build_attempt(alternating, [wider], stretch))
         yield series
 
 

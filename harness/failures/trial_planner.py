@@ -141,7 +141,7 @@ class TrialPlanner:
             counts = [choice.run_count for choice in self._ask_questions(start)]
             if any_fault and not start.faults:
                 counts.append(1 if self.runs else 2 * MIN_RUNS)  # One failure decides, but is no reason to begin.
-            if HOLD_TYPE_NAME in needed and self._setups.narrow_holds(start):
+            if HOLD_TYPE_NAME in needed and list_held_places(start.faults):
                 counts.append(2)  # The place is still to be found.
             if counts:
                 controls = [self._setups.soften(start, name) for name in SOFTENED_CONDITIONS]

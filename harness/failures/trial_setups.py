@@ -74,7 +74,7 @@ class TrialSetups:
         plain = [fault for fault in self._list_plain_faults() if fault.family == POWER or not needs_power_cut]
         starts = [self._fit((fault,), short) for fault in plain]
         starts += [self._fit(faults, long) for faults in _list_suspect_combinations(self._episodes)]
-        if holds := self._places.build_episode(self._episodes):
+        if holds := self._places.build_episode(self._episodes, 1):
             position = len(plain) if self._places.is_main_suspect(self._episodes) else len(plain) + 1
             starts.insert(position, self._fit(holds, long))
         # Repeated faults hasten a failure. Without them, it takes about as long as it did in the failed run.

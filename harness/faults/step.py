@@ -73,6 +73,9 @@ class FaultStep(msgspec.Struct, frozen=True):
     torn_files: dict[str, list[str]] = {}  # those that kept a part of what was appended, by node
     has_reverted_names: bool = False  # whether a power cut undid the creation, rename or removal of a file
     holds: tuple[RecordedHold, ...] = ()  # for HOLD
+    # At some time in each of these periods, a thread stopped at a breakpoint and was let go as soon as possible. That
+    # too can widen a window enough, above all on a busy machine.
+    traps: tuple[RecordedHold, ...] = ()
 
     @property
     def takes_nodes_down(self) -> bool:

@@ -51,7 +51,7 @@ class Hold(msgspec.Struct, frozen=True):
 
 
 class HoldProgress(msgspec.Struct, frozen=True):
-    """The holds that have ended, and the places that the session has reached for the first time."""
+    """The holds that have ended, and the places that threads have reached, since the last poll."""
 
     holds: list[Hold] = []
     reached: list[Place] = []
@@ -178,7 +178,6 @@ class HoldSession:
         self._rng = Random(request.seed)  # noqa: S311 - not used for security
         self._trace_id: int | None = None
         self._places: dict[int, Place] = {}
-        self._reached: set[Place] = set()
 
     def poll(self, turnaround_ms: float = 0.0) -> HoldProgress:
         """Returns the news, and attaches to the node's process if necessary. Call it many times per second."""
@@ -208,6 +207,5 @@ class HoldSession:
         report = msgspec.convert(reply, TraceReport)
         if report.has_ended:
             self.stop()
-        reached = {self._places[offset] for offset in report.reached} - self._reached
-        self._reached |= reached
+        reached = {self._places[offset] for offset in report.reached}
         return HoldProgress([Hold(self._places[offset], *times) for offset, *times in report.holds], sorted(reached))

@@ -46,7 +46,7 @@ from splitbrain.harness.failures.suspect_faults import (
     rank_suspect_episodes,
 )
 from splitbrain.harness.faults.catalog import describe_fault
-from splitbrain.harness.faults.process.hold_records import list_held_places
+from splitbrain.harness.faults.process.hold_records import describe_places, list_held_places
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
     Conclusion,
@@ -70,6 +70,7 @@ from splitbrain.harness.util.units import SECOND
 
 MAX_ATTEMPT_SERIES = 4
 NARROWING_CHANCES = 2
+NARROWING_BUDGET_SHARE = 0.8  # A place says more than a precise failure rate.
 FEW_EPISODES = 2
 # A candidate must fail in this many runs in a row, once few episodes are left. Until then one failure is enough.
 REQUIRED_FAILURES = 2
@@ -342,7 +343,9 @@ class _RealShrinker:
     def _narrow_holds(self) -> None:
         for _ in range(NARROWING_CHANCES):
             self._tried_digests.clear()
-            while self._accept_first_candidate(real_passes.narrow_holds(self.best, self._best_run), 1):
+            while self._accept_first_candidate(
+                real_passes.narrow_holds(self.best, self._best_run), 1, NARROWING_BUDGET_SHARE
+            ):
                 pass
 
     def _reduce_to_few_episodes(self) -> None:
@@ -355,7 +358,10 @@ class _RealShrinker:
                     break
 
     def _accept_first_candidate(
-        self, candidates: Iterable[Scenario], required_failures: int = REQUIRED_FAILURES
+        self,
+        candidates: Iterable[Scenario],
+        required_failures: int = REQUIRED_FAILURES,
+        budget_share: float = 1 - MEASUREMENT_BUDGET_SHARE,
     ) -> bool:
         """Makes the first candidate that fails in enough runs the new `best`. Skips those that were tried before."""
         for candidate in candidates:
@@ -367,11 +373,12 @@ class _RealShrinker:
             label = f"candidate {self.candidate_count} ({scenario_size(candidate)})"
             if omitted := set(candidate.plan.omitted_requests).difference(self.best.plan.omitted_requests):
                 label += f" without {format_count(len(omitted), 'kind')} of request"
-            label = ", ".join([label, *dict.fromkeys(filter(None, map(name_holds, candidate.faults)))])
+            if places := list_held_places(candidate.faults):
+                label += f" with holds {describe_places(places)}"
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed = tried = 0
             while failed == tried < required_failures:
-                failed += self._reproduces_violation(quick_candidate, label, 1 - MEASUREMENT_BUDGET_SHARE)
+                failed += self._reproduces_violation(quick_candidate, label, budget_share)
                 tried += 1
             self._progress.print_message(f"{label}: failed in {failed} of {format_count(tried, 'run')}")
             if failed == required_failures:

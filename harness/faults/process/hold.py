@@ -64,6 +64,8 @@ class _NodeHolds:
         if self._kills:
             self._situation = Situation.KILL
         self.holds: list[RecordedHold] = []
+        self.traps: list[RecordedHold] = []
+        self._polled_at_ns = lifecycle.steps.now_ns()
         self.are_places_gone = False
         self._turnarounds_ms: deque[float] = deque(maxlen=TURNAROUND_SAMPLES)
         request = HoldRequest(
@@ -107,28 +109,37 @@ class _NodeHolds:
             return  # No kill has followed this last hold, so its place is still to be tried.
         self._count(progress)
         if self.holds:
-            self._lifecycle.steps.record_holds(self.node.name, self.holds)
+            self._lifecycle.steps.record_holds(self.node.name, self.holds, self.traps)
 
     def _count(self, progress: HoldProgress) -> list[RecordedHold]:
         holds = [
             RecordedHold(each.place, each.started_ns, each.started_ns + each.duration_ns) for each in progress.holds
         ]
         self.holds += holds
+        if not self._kills:
+            self._note_traps(progress.reached, holds)
         if self._ctx.is_under_load():
             self._ctx.place_coverage.record(self._situation, progress.reached, [hold.place for hold in holds])
         return holds
+
+    def _note_traps(self, reached: Sequence[Place], holds: Sequence[RecordedHold]) -> None:
+        since_ns, self._polled_at_ns = self._polled_at_ns, self._lifecycle.steps.now_ns()
+        self.traps += [RecordedHold(place, since_ns, self._polled_at_ns) for place in reached]
+        for hold in holds:  # Each began as a trap.
+            self.traps = [trap for trap in self.traps if trap.end_ns < hold.start_ns or trap.place != hold.place]
 
 
 def _run_real_holds(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """The evidence is the kernel's report that a thread has stopped at a breakpoint."""
     parameters = HoldParameters.from_fault(lifecycle.fault)
     nodes = [ctx.nodes[name] for name in targets.nodes]
+    rng = Random(f"{parameters.seed}/{lifecycle.fault.id}")  # noqa: S311 - Each round of a replay gets other holds.
     traced: list[_NodeHolds] = []
     has_taken_effect = False
     cleanup = ExitStack()
     with lifecycle.heal_on_exit(cleanup.close):
-        for index, node in enumerate(nodes):
-            traced.append(_NodeHolds(lifecycle, ctx, node, parameters.seed + index))
+        for node in nodes:
+            traced.append(_NodeHolds(lifecycle, ctx, node, rng.randrange(MAX_SEED)))
             cleanup.callback(traced[-1].stop)
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=HOLD_MECHANISM)
         while not lifecycle.wait_for_heal_request(POLL_INTERVAL_SECONDS):
@@ -142,7 +153,7 @@ def _run_real_holds(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
         return
     if parameters.places is None:
-        places = sorted({hold.place for each in traced for hold in each.holds})
+        places = sorted({hold.place for each in traced for hold in (*each.holds, *each.traps)})
         lifecycle.resolved["parameters"] = {"places": msgspec.to_builtins(places)}
     # After holds without kills, a node that is down is another fault's matter.
     awaited = [node for node in nodes if node.is_serving or lifecycle.fault.kind == KILL_KIND]

@@ -36,6 +36,7 @@ class StepStart(msgspec.Struct, frozen=True, omit_defaults=True):
     age_ns: int = 0  # how long before this record the step began
     action: str = ""
     holds: tuple[RecordedHold, ...] = ()  # Their times count from the start of the step.
+    traps: tuple[RecordedHold, ...] = ()  # likewise
 
 
 class StepUndo(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -94,7 +95,7 @@ class StepRecorder:
             self.end(earlier)
         return self.begin(effect, nodes, text)
 
-    def record_holds(self, node: str, holds: Sequence[RecordedHold]) -> None:
+    def record_holds(self, node: str, holds: Sequence[RecordedHold], traps: Sequence[RecordedHold] = ()) -> None:
         """Records a step from the first of these holds until now."""
         since_ns = min(hold.start_ns for hold in holds)
         places = {hold.place for hold in holds}
@@ -106,6 +107,7 @@ class StepRecorder:
             (node,),
             text,
             holds=tuple(hold.shift(-since_ns) for hold in holds),
+            traps=tuple(trap.shift(-since_ns) for trap in traps),
             age_ns=self.now_ns() - since_ns,
         )
         self._report_record(start)

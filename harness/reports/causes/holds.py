@@ -20,7 +20,12 @@ from splitbrain.harness.util.units import MILLISECOND
 class SuspectHold(NamedTuple):
     step: FaultStep
     hold: RecordedHold
-    is_close: bool  # at a node that went wrong, and at about the right time
+    is_trap: bool  # see `FaultStep.traps`
+    distance_ns: int | None  # from the time of the damage; None at a node that did not go wrong
+
+    @property
+    def is_close(self) -> bool:
+        return self.distance_ns is not None and self.distance_ns <= REPLICATION_NS
 
     def describe(self) -> str:
         duration_ms = (self.hold.end_ns - self.hold.start_ns) / MILLISECOND
@@ -37,17 +42,23 @@ def rank_holds(incident: Incident, suspects: Suspects, steps: Sequence[FaultStep
         periods = [(update.start_ns, update.last_event_ns)]
     if incident.first_wrong and incident.symptom in {Symptom.STALE_READ, Symptom.WATCH}:
         periods.append((incident.first_wrong.start_ns, incident.first_wrong.last_event_ns))
-    holds = [(step, hold) for step in steps for hold in step.holds if hold.start_ns <= window.end_ns]
-    counts = Counter(hold.place for _, hold in holds)
+    holds = [
+        (step, hold, is_trap)
+        for step in steps
+        for is_trap, recorded in ((False, step.holds), (True, step.traps))
+        for hold in recorded
+        if hold.start_ns <= window.end_ns
+    ]
+    counts = Counter(hold.place for _, hold, is_trap in holds if not is_trap)
     ranked = []
-    for step, hold in holds:
+    for step, hold, is_trap in holds:
         distances_ns = [max(0, hold.start_ns - end_ns, start_ns - hold.end_ns) for start_ns, end_ns in periods]
         is_elsewhere = suspects.victims.isdisjoint(step.nodes)
-        is_close = not is_elsewhere and min(distances_ns) <= REPLICATION_NS
+        nearest_ns = min(distances_ns)
         is_unproven = hold.place not in suspects.sufficient_places
         # A place that was often held without harm is less suspect.
-        rank = (is_unproven, is_elsewhere, min(distances_ns), distances_ns, counts[hold.place], -hold.start_ns)
-        ranked.append((rank, SuspectHold(step, hold, is_close)))
+        rank = (is_unproven, is_elsewhere, nearest_ns, is_trap, distances_ns, counts[hold.place], -hold.start_ns)
+        ranked.append((rank, SuspectHold(step, hold, is_trap, None if is_elsewhere else nearest_ns)))
     ranked.sort(key=lambda pair: pair[0])
     best = {each.hold.place: each for _, each in reversed(ranked)}
     return [each for _, each in ranked if best[each.hold.place] is each]

@@ -15,6 +15,7 @@ from itertools import islice
 import msgspec
 
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.process.hold_records import describe_places
 from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.reports.causes.holds import SuspectHold, rank_holds
 from splitbrain.harness.reports.causes.incident import (
@@ -95,7 +96,11 @@ def tell_story(run: RunFiles) -> Story | None:
 
 
 def _observe_holds(holds: Sequence[SuspectHold], told: Sequence[FaultStep]) -> Iterator[Observation]:
-    for each in holds[:MAX_TOLD_HOLDS]:
+    if traps := [each for each in holds if each.is_trap and each.distance_ns == 0]:
+        nodes = join_with_and(sorted({each.step.nodes[0] for each in traps}))
+        where = describe_places([each.hold.place for each in traps])
+        yield Observation(min(each.hold.start_ns for each in traps), f"threads of {nodes} stopped briefly {where}")
+    for each in [each for each in holds if not each.is_trap][:MAX_TOLD_HOLDS]:
         is_told = each.step in told and len(each.step.holds) == 1
         if each.is_close and not is_told:
             yield Observation(each.hold.start_ns, each.describe())

@@ -107,10 +107,19 @@ def test_story_names_the_hold_during_the_update_although_the_loss_shows_later(fa
     assert not any("n2 was held" in line for line in lines)
 
 
+def test_place_where_a_thread_only_stopped_briefly_is_a_suspect_too(failed_run):
+    run, place = read_run(failed_run), replace(PLACES[0], function="main.fill")
+    record = next(each for each in run.faults[0].phases if each.evidence.get("nodes") == ["n1"])
+    record.evidence["traps"] = msgspec.to_builtins([RecordedHold(place, SECOND, SECOND + 30 * MILLISECOND)])
+    assert "2.000 s: threads of n1 stopped briefly in `main.fill` (store.go:200)." in tell_story(run).lines
+    assert place in list_held_places(next(plan_attempts(SCENARIO, run))[0].faults)
+
+
 def test_replay_begins_with_the_suspect_places_and_the_restart_that_followed(failed_run):
-    attempt = next(plan_attempts(SCENARIO, read_run(failed_run)))[0]
+    attempt, wider, *_ = next(plan_attempts(SCENARIO, read_run(failed_run)))
     assert [fault.family for fault in attempt.faults] == ["hold", "kill"]
-    assert set(list_held_places(attempt.faults)) == set(PLACES[8:12])
+    assert list_held_places(attempt.faults) == (PLACES[10],)
+    assert set(list_held_places(wider.faults)) == set(PLACES[8:12])
 
 
 @pytest.mark.parametrize("number", [10, 27])

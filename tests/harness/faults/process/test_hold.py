@@ -88,6 +88,16 @@ def test_fault_stores_the_places_that_it_has_held():
     assert list(reports)[1:4] == [FaultPhase.TOOK_EFFECT, FaultPhase.STEP, FaultPhase.HEALED]
 
 
+def test_fault_also_stores_where_a_thread_was_let_go_at_once():
+    class TrappingTracer(ScriptedTracer):
+        def poll(self, turnaround_ms):
+            return HoldProgress(super().poll(turnaround_ms).holds, [ENTRY, UNLOCK])
+
+    reports = TrappingTracer(UNLOCK).run_fault()
+    assert [trap["place"] for trap in reports[FaultPhase.STEP]["traps"]] == msgspec.to_builtins([ENTRY])
+    assert reports[FaultPhase.HEALED]["parameters"] == {"places": msgspec.to_builtins([ENTRY, UNLOCK])}
+
+
 def test_stored_places_restrict_the_holds():
     (hold,) = ScriptedTracer(ENTRY, UNLOCK).run_fault(places=[ENTRY])[FaultPhase.STEP]["holds"]
     assert hold["place"] == msgspec.to_builtins(ENTRY)
