@@ -6,6 +6,7 @@ Equal values share a code. Types are never coerced, so 1, "1" and true are three
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias, TypeGuard
 
@@ -309,6 +310,16 @@ class ValueTable:
     def may_contain(self, value: Any) -> bool:
         """Checks whether the value may occur in the table, even inside a list. False positives are possible."""
         return self.find_code(value) is not None or bool(self._list_codes) or tuple in set(map(type, self._codes))
+
+    def flag_possible_holders(self, items: Collection[Hashable]) -> Flags:
+        """Says for each code whether its value may hold one of the frozen items, without decoding any value."""
+        flags = np.ones(len(self), dtype=np.bool_)
+        flags[NONE_CODE] = False
+        if all(type(item) in _KEY_TYPES and _pack_list([item]) for item in items):
+            search = re.compile(b"|".join(re.escape(_pack(item)) for item in items)).search
+            codes = np.flatnonzero(np.frombuffer(self._storage_forms, dtype=np.uint8) == _STORED_AS_BYTES)
+            flags[codes] = [search(self._stored[code]) is not None for code in codes.tolist()]
+        return flags
 
     def frozen_value(self, code: int) -> Hashable:
         return freeze(self[code])

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..explain import rules
-from ..history import FAIL, History, Op
+from ..history import FAIL, ColumnarOperations, History, Op, renumber_ops_for_selected_rows
 from ..models.base import Model
 from ..subhistories import split_into_independent_objects
 from ..transactions.consistency_models import model_forbids_anomaly
@@ -58,7 +58,15 @@ def _split_affordable_keys(verdict: Verdict, history: History, max_transactions:
         return split_transactions(history)
     if len(history) > _SCAN_SPEEDUP * max_transactions:
         return {}
-    return split_transactions(history, split_transactions(map(_to_operation, verdict.core)))
+    keys = split_transactions(map(_to_operation, verdict.core))
+    if not isinstance(history.operations, ColumnarOperations):
+        return split_transactions(history, keys)
+    # Decoding all transactions would take longer than their check.
+    columns = history.columns
+    may_hold_key = columns.values.flag_possible_holders(keys)
+    (rows,) = (may_hold_key[columns.value] | may_hold_key[columns.result]).nonzero()
+    candidates = ColumnarOperations(columns.take(rows), renumber_ops_for_selected_rows(history.kept, rows))
+    return split_transactions(candidates, keys)
 
 
 def _add_key_fate(

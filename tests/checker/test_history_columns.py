@@ -149,3 +149,12 @@ def test_maps_share_a_code_exactly_if_they_are_equal() -> None:
             first = first_values.setdefault(freeze(value), value)
             assert repr(table[table.intern(value)]) == repr(first)
             assert table.find_code(value) == table.intern(first)
+
+
+def test_possible_holders_include_every_value_with_the_item() -> None:
+    table = ValueTable()
+    keys = [300, "k.", 301.0, True, (1, 2), 1 << 70, None]
+    codes = [table.intern([["append", key, 7]]) for key in keys]
+    for key, code in zip([300.0, "k.", 301, *keys[3:]], codes, strict=True):
+        assert table.flag_possible_holders([freeze(key)])[code], key
+    assert table.flag_possible_holders([300, "k*"])[codes[:2]].tolist() == [True, False]
