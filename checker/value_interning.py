@@ -49,7 +49,6 @@ _KEY_TYPES = frozenset({int, str, type(None)})  # These values are their own key
 _CONTAINER_TYPES = (list, tuple, Mapping, set, frozenset)
 # The types whose values survive a round trip through msgpack unchanged, also inside lists.
 _PLAIN_TYPES = frozenset({int, str, bool, type(None)})
-_PLAIN_OR_LIST_TYPES = _PLAIN_TYPES | {list}
 
 # These constants name the ways in which a `ValueTable` can store a value.
 _STORED_AS_OBJECT, _STORED_AS_PAIR, _STORED_AS_BYTES = range(3)
@@ -62,6 +61,7 @@ _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder().decode
 _pack_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
 _MAX_PACKED_MAP_DEPTH = 5
+_MAX_SHORT_LIST_LENGTH = 6  # Up to this length, a loop is faster than `map`.
 
 
 def _build_plain_type(depth: int) -> Any:
@@ -213,20 +213,20 @@ class ValueTable:
     def intern(self, value: Any) -> int:
         """Returns the value's integer ID, assigning a new ID if needed. Raises `TypeError` for an unhashable value."""
         kind = type(value)
-        codes, key = self._codes, value
+        codes: dict[Any, int] = self._codes
+        key, form = value, _STORED_AS_OBJECT
         if kind is not int and kind is not str:
             if kind is dict and (packed := _pack_plain_map(value)):
                 return self._intern_plain_map(value, packed)
-            codes, key = self._locate_code_entry(value, self.intern)
+            if kind is list and (packed := _pack_plain_list(value)):
+                codes, key, form = self._list_codes, packed, _STORED_AS_BYTES
+            else:
+                codes, key = self._locate_code_entry(value, self.intern)
         code = codes.get(key)
         if code is None:
             code = codes[key] = len(self._stored)
-            form = _STORED_AS_OBJECT
-            if kind is list and codes is self._pair_codes:
-                if type(value[0]) is not Truth and type(value[1]) is not Truth:
-                    form = _STORED_AS_PAIR
-            elif kind is list and codes is self._list_codes and _is_msgpack_safe(value):
-                form = _STORED_AS_BYTES
+            if kind is list and codes is self._pair_codes and Truth not in map(type, value):
+                form = _STORED_AS_PAIR
             if form == _STORED_AS_OBJECT:
                 self._stored.append(value)
             else:
@@ -371,14 +371,24 @@ def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
 
     The list may hold only integers, strings, booleans, None, and nested lists of these.
     """
-    kinds = set(map(type, value))
-    if kinds <= _PLAIN_TYPES:
+    if len(value) > _MAX_SHORT_LIST_LENGTH and _PLAIN_TYPES.issuperset(map(type, value)):
         return True
-    if depth == MAX_NESTING:
-        return False
-    return kinds <= _PLAIN_OR_LIST_TYPES and all(
-        _is_msgpack_safe(item, depth + 1) for item in value if type(item) is list
-    )
+    for item in value:
+        if type(item) in _PLAIN_TYPES:
+            continue
+        if type(item) is not list or depth == MAX_NESTING or not _is_msgpack_safe(item, depth + 1):
+            return False
+    return True
+
+
+def _pack_plain_list(value: list[Any]) -> bytes | None:
+    """Encodes a list that msgpack can store exactly, unless it is a pair of scalars."""
+    if len(value) == 2 and type(value[0]) is not list and type(value[1]) is not list:
+        return None
+    try:
+        return _pack(value) if _is_msgpack_safe(value) else None
+    except (OverflowError, UnicodeEncodeError):
+        return None
 
 
 def _pack_plain_map(value: dict[Any, Any]) -> bytes | None:
@@ -408,8 +418,6 @@ def _pack_list(value: Sequence[Any]) -> bytes | None:
     an integer beyond 64 bits or a lone surrogate.
     """
     try:
-        if type(value) is list and _is_msgpack_safe(value):
-            return _pack(value)
         enforce_nesting_limit(value)
         return _pack(_canonicalize_value(value))
     except (TypeError, OverflowError, UnicodeEncodeError):

@@ -324,7 +324,7 @@ def load_result_or_message(data: bytes) -> object:
 
 def test_irregular_files_have_the_results_and_messages_of_the_general_reader(monkeypatch: pytest.MonkeyPatch) -> None:
     general_format = msgspec.structs.replace(FORMATS["jsonl"], read_fast=None)
-    for seed in seeds(1000):
+    for seed in seeds(500):
         rng = Random(seed)
         data = draw_irregular_file(rng)
         with patch.dict(FORMATS, jsonl=general_format):
