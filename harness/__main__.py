@@ -16,7 +16,6 @@ import time
 from typing import Annotated, Any, NamedTuple, NoReturn
 
 import typer
-from rich.markup import escape
 from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.exceptions import TyperException
 
@@ -26,7 +25,6 @@ from splitbrain.harness.commands.plain_values import install_plain_conversion
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM, PROGRAM_NAME, VERSION
-from splitbrain.harness.util.progress import EscapingFormatter
 from splitbrain.harness.util.secrets.references import hide_secrets_in_arguments
 from splitbrain.harness.util.text import escape_for_terminal
 
@@ -101,6 +99,13 @@ EXIT_USAGE = 2
 EXIT_INTERRUPTED = 3
 EXIT_INFRASTRUCTURE = 4
 TYPER_INTERRUPTED_STATUS = 130
+
+
+class EscapingFormatter(logging.Formatter):
+    """Escapes control characters in log records, because an exception's message may quote a node's output."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return escape_for_terminal(super().format(record))
 
 
 def main() -> NoReturn:
@@ -216,7 +221,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
         name="splitbrain",
         cls=TidyHelpGroup,
         help=_reflow_help_text(HELP),
-        epilog=f"Help for one command, with examples: {escape(PROGRAM)} run --help",
+        epilog=f"Help for one command, with examples: {PROGRAM} run --help",
         no_args_is_help=True,
         add_completion=False,
         rich_markup_mode="rich",
@@ -254,7 +259,13 @@ def _reflow_help_text(text: str) -> str:
     with what the user must type in the current directory, such as `./splitbrain`.
     """
     text = re.sub(r"(?<=\S)\n(?=\S)", " ", text)
-    return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {escape(PROGRAM)} ", text)
+    return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {_escape_markup(PROGRAM)} ", text)
+
+
+def _escape_markup(text: str) -> str:
+    from rich.markup import escape  # `splitbrain --help` does not need rich.
+
+    return escape(text)
 
 
 def _handle_global_options(

@@ -5,7 +5,6 @@ Progress goes to standard error, because standard output is reserved for a comma
 
 from __future__ import annotations
 
-import logging
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -42,13 +41,6 @@ class EscapingConsole(Console):
         By default, the `rich` library would exit with status 1, which Splitbrain uses to report a violation.
         """
         self.quiet = True
-
-
-class EscapingFormatter(logging.Formatter):
-    """Escapes control characters in log records, because an exception's message may quote a node's output."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        return escape_for_terminal(super().format(record))
 
 
 class ProgressReporter:

@@ -38,7 +38,7 @@ def list_imported_modules(*arguments: str, status: int = 0) -> set[str]:
 
 
 def test_help_imports_no_checker() -> None:
-    assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec"}
+    assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec", "rich"}
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,8 @@ from rich.markup import escape
 from rich.table import Table
 
 from splitbrain.checker.terminal_escaping import escape_control_characters, escape_json_control_characters
-from splitbrain.harness.util.progress import MAX_SILENCE_SECONDS, EscapingConsole, EscapingFormatter, LineProgress
+from splitbrain.harness.__main__ import EscapingFormatter
+from splitbrain.harness.util.progress import MAX_SILENCE_SECONDS, EscapingConsole, LineProgress
 
 
 @pytest.fixture
