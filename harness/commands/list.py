@@ -161,7 +161,7 @@ def _list_requests(workloads: Iterable[str] = WORKLOADS) -> list[ListEntry]:
 
 def _list_adapter_requests(system: str) -> list[ListEntry]:
     """Lists the kinds of request of a store's default workloads, and those of its adapter."""
-    plan = Plan(system=system)
+    plan = Plan(system=system, faults=())
     settings = {"cluster": plan.cluster, "seed": plan.seed, "node_count": plan.nodes}
     adapter = find_and_set_up_adapter(system, plan.build, settings, make_progress_reporter().print_message)
     plan = fit_plan_to_adapter(plan, adapter.capabilities)

@@ -99,6 +99,20 @@ def test_the_kinds_are_listed_with_their_workloads(capsys):
     assert "register" in entries["write"]["needed_by"]
 
 
+def test_the_kinds_are_listed_for_a_store_that_cannot_have_the_default_faults(tmp_path, capsys):
+    adapter = tmp_path / "single.py"
+    adapter.write_text(
+        "from splitbrain.systems import Role, System\n"
+        "class Single(System):\n"
+        "    roles = {'server': Role(port=8000, clients=True)}\n"
+        "    def command(self, node, nodes): return ['true']\n"
+        "    def read(self, node, key): return None\n"
+        "    def write(self, node, key, value): return None\n"
+    )
+    run_command_line(["list", "requests", "--system", str(adapter)])
+    assert "needed by" in capsys.readouterr().out
+
+
 def test_an_adapter_is_not_blamed_for_what_its_protocol_client_lacks():
     class Client(ProtocolClient):
         ordered_requests = ("put:if-absent",)
