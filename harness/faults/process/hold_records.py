@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults.fault_type import InvalidParameter
-from splitbrain.harness.holds.places import Place
+from splitbrain.harness.holds.places import Place, PlaceKind
 from splitbrain.harness.util.text import join_with_and
 
 HOLD_TYPE_NAME = "hold"
@@ -19,7 +19,10 @@ MAX_NAMED_PLACES = 2
 EXPECTED_VALUES = {
     "seed": "a whole number",
     "hot_key": "true or false",
-    "places": "a list of one or more objects, each with the function, offset, file, line and kind of a place",
+    "places": (
+        "a list of one or more objects, each with the strings function and file, the whole numbers offset and line,"
+        f" and a kind out of {join_with_and(list(PlaceKind))}"
+    ),
 }
 
 

@@ -119,6 +119,11 @@ def test_invalid_parameter_is_named(name, value):
     assert [each.name for each in HOLD.find_invalid_parameters(make_fault(**{name: value}))] == [name]
 
 
+def test_unknown_kind_of_place_gets_the_choices():
+    (invalid,) = HOLD.find_invalid_parameters(make_fault(places=[{**msgspec.to_builtins(UNLOCK), "kind": "lock"}]))
+    assert "before-lock" in str(invalid)
+
+
 def test_simulator_refuses_holds():
     with pytest.raises(UsageError, match="need real nodes"):
         validate_plan(Plan(cluster="sim", faults=("hold:kill",)))
