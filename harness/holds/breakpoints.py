@@ -1,7 +1,9 @@
 """Sets and removes breakpoints in the code of a running process.
 
 A place is named by its offset in the executable file. It is *armed* while its first byte is `int3`. Writes to
-/proc/PID/mem change only the process's private copy of the code, and a write of one byte is atomic.
+/proc/PID/mem change only the process's private copy of the code, and only one byte of any instruction.
+
+A large store has 100,000 places. So a *span* of nearby places is read and written at once, with the code between them.
 """
 
 from __future__ import annotations
@@ -9,13 +11,14 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-INT3 = b"\xcc"
+INT3 = 0xCC
 AT_ENTRY = 9
-COMPARED_BYTES = 16
+MAX_SPAN_BYTES = 16_384
 
 ExecutableId = tuple[int, int, int]
 
@@ -30,7 +33,7 @@ class Breakpoints:
     """The breakpoints of one process. After its exit or exec, changes have no effect."""
 
     def __init__(self, pid: int) -> None:
-        self.original_bytes: dict[int, bytes] = {}
+        self.original_bytes: dict[int, int] = {}
         self.armed: set[int] = set()
         self._pid = pid
         self._memory_fd = os.open(f"/proc/{pid}/mem", os.O_RDWR)
@@ -44,22 +47,32 @@ class Breakpoints:
     def add_places(self, places: Iterable[int]) -> None:
         """Reads the original bytes. Skips code that differs from the file, because nobody has decoded that code."""
         with open(f"/proc/{self._pid}/exe", "rb", buffering=0) as executable:
-            for place in places:
-                code = os.pread(self._memory_fd, COMPARED_BYTES, self.base_address + place)
-                if code == os.pread(executable.fileno(), COMPARED_BYTES, place) and not code.startswith(INT3):
-                    self.original_bytes[place] = code[:1]
+            for span in _split_into_spans(places):
+                code = self._read_span(span)
+                if code and code == os.pread(executable.fileno(), span[-1] + 1 - span[0], span[0]):
+                    self.original_bytes.update({place: code[place - span[0]] for place in span})
 
-    def arm(self, place: int) -> None:
-        self.armed.add(place)
-        os.pwrite(self._memory_fd, INT3, self.base_address + place)
+    def arm(self, places: Collection[int]) -> None:
+        self.armed.update(places)
+        self.write_bytes(dict.fromkeys(places, INT3))
 
-    def disarm(self, places: Iterable[int]) -> None:
-        self.restore({place: self.original_bytes[place] for place in places})
+    def disarm(self, places: Collection[int]) -> None:
+        self.write_bytes({place: self.original_bytes[place] for place in places})
+        self.armed.difference_update(places)
 
-    def restore(self, original_bytes: Mapping[int, bytes]) -> None:
-        for place, byte in original_bytes.items():
-            os.pwrite(self._memory_fd, byte, self.base_address + place)
-            self.armed.discard(place)
+    def write_bytes(self, bytes_by_place: Mapping[int, int]) -> None:
+        for span in _split_into_spans(bytes_by_place):
+            if code := bytearray(self._read_span(span)):
+                start = span[0]
+                for place in span:
+                    code[place - start] = bytes_by_place[place]
+                os.pwrite(self._memory_fd, code, self.base_address + start)
+
+    def _read_span(self, span: list[int]) -> bytes:
+        """Returns nothing if the process is gone."""
+        size = span[-1] + 1 - span[0]
+        code = os.pread(self._memory_fd, size, self.base_address + span[0])
+        return code if len(code) == size else b""
 
     @contextmanager
     def lock_memory(self) -> Iterator[None]:
@@ -72,6 +85,14 @@ class Breakpoints:
 
     def close(self) -> None:
         os.close(self._memory_fd)
+
+
+def _split_into_spans(places: Iterable[int]) -> Iterator[list[int]]:
+    ordered, start = sorted(places), 0
+    while start < len(ordered):
+        end = bisect_left(ordered, ordered[start] + MAX_SPAN_BYTES)
+        yield ordered[start:end]
+        start = end
 
 
 def _find_base_address(pid: int) -> int:

@@ -91,11 +91,10 @@ class Trace:
             except (*PROCESS_GONE, PermissionError):
                 self.stop()
         elif self._pacer is None:
-            for place in breakpoints.original_bytes:
-                breakpoints.arm(place)
+            breakpoints.arm(breakpoints.original_bytes)
             self._pacer = Pacer(request.tries, request.seed, time.monotonic_ns(), kills=request.kills)
         elif (queued_place := self._pacer.choose_place_to_arm(time.monotonic_ns())) is not None:
-            breakpoints.arm(queued_place)
+            breakpoints.arm([queued_place])
         self._loop.call_later(TICK_SECONDS, self._tick)
 
     def _begin_hold(self, place: int) -> bool:
@@ -131,7 +130,7 @@ class TracerDaemon(ReapingRpcServer):
         super().__init__(control_socket)
         self._traces_by_id: dict[int, Trace] = {}  # until the harness stops them
         self._traces_by_pid: dict[int, Trace] = {}  # until their last thread is detached or dead
-        self._original_bytes: dict[ExecutableId, dict[int, bytes]] = {}
+        self._original_bytes: dict[ExecutableId, dict[int, int]] = {}
 
     def handle_call(self, call: RpcCall, fds: list[int]) -> object:
         match call.method, call.arguments:
@@ -194,7 +193,7 @@ class TracerDaemon(ReapingRpcServer):
             return
         if tid == pid:  # A forked child has inherited the breakpoints, and has not run yet.
             with closing(Breakpoints(pid)) as inherited:
-                inherited.restore(self._original_bytes.get(inherited.executable_id, {}))
+                inherited.write_bytes(self._original_bytes.get(inherited.executable_id, {}))
         ptrace.send_request(ptrace.Request.DETACH, tid)
 
     def _close_ended_traces(self) -> None:

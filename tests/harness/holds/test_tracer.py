@@ -61,7 +61,7 @@ class Program:
     def count_breakpoints(self) -> int:
         places = self.tracer.processes.find_server([self.pid]).places
         with closing(Breakpoints(self.pid)) as code, open(f"/proc/{self.pid}/mem", "rb") as memory:
-            return sum(os.pread(memory.fileno(), 1, code.base_address + place) == INT3 for place in places)
+            return sum(os.pread(memory.fileno(), 1, code.base_address + place)[0] == INT3 for place in places)
 
     def read_threads(self, field: str) -> list[str]:
         values = []
@@ -233,7 +233,7 @@ def test_trap_just_before_detaching_never_reaches_the_program(program: Program, 
         tracee = Tracee(program.pid, breakpoints, lambda _place: False)
         seize_thread(tid)
         breakpoints.add_places([place])
-        breakpoints.arm(place)
+        breakpoints.arm([place])
         program.send("rare")
         while (stop := await_stop()) != (signal.SIGTRAP, 0):
             tracee.handle_stop(tid, *stop)
