@@ -294,7 +294,8 @@ class FastHistoryBuilder:
         if [event for event in events if event.workload]:
             workloads = self._encode_labels(block, [event.workload or None for event in events])
             self._store("workload", pairing, workloads, is_invocation)
-            is_final = block.spread([getattr(event, "final", None) is True for event in events]) == 1
+        if any(marks := [getattr(event, "final", None) is True for event in events]):
+            is_final = block.spread(marks) == 1
             indexes = self._grow_column("invoke_index")[pairing.rows[is_final & is_invocation]]
             self._final_indexes.update(indexes[indexes != UNKNOWN].tolist())
 

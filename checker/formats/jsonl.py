@@ -176,7 +176,8 @@ def convert_json_object_to_event_struct(fields: dict[str, Any]) -> FastEvent:
     Raises `ValueError` if a field has an unusual type. Raises `FastPathError` if a non-standard field may be another
     name for a standard one, such as `register` for `key`.
     """
-    event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, FastEvent)
+    event = msgspec.convert({name: fields[name] for name in EVENT_FIELDS.intersection(fields)}, _ExtendedEvent)
+    event.final = fields.get("final")
     event.extra = _extract_extra_fields(fields)
     return event
 

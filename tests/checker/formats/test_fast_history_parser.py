@@ -363,3 +363,11 @@ def test_loading_the_splitter_does_not_use_up_the_memory_budget(monkeypatch: pyt
         load_from_bytes(json.dumps(ordinary_events(1)[0]).encode())
     assert allocations
     meter.check_limits()
+
+
+@pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
+@pytest.mark.parametrize("fields", [{}, {"worker": 1, "workload": "register", "note": {"a": 1}}])
+def test_readers_agree_on_final_reads(name: str, format_event: Any, fields: Any) -> None:
+    data = format_event({"index": 4, "process": 0, "type": "invoke", "f": "read", "final": True, **fields}).encode()
+    general = read_history_with_general_parser(Source(data), FORMATS[name], allow_torn_tail=False)
+    assert load_from_bytes(data, name).final_indexes == general.final_indexes == {4}
