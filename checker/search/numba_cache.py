@@ -7,11 +7,11 @@ then fail until the user deleted the cache. A truncated file has the same effect
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from numba.core.caching import FunctionCache
 from numba.core.dispatcher import Dispatcher
-from numba.core.runtime import rtsys
 
 
 class _RecoveringCache(FunctionCache):
@@ -19,13 +19,22 @@ class _RecoveringCache(FunctionCache):
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
         try:
-            # Numba's own method first imports all that it can compile, including SciPy, which takes half a second.
-            # Compiled loops over integers need only its memory manager.
-            rtsys.initialize(target_context)  # type: ignore[no-untyped-call]
-            return self._load_overload(sig, target_context)  # type: ignore[no-untyped-call]
+            with suppress(ImportError, AttributeError, TypeError):  # Another release may have other internals.
+                return self._load_without_compiler(sig, target_context)
+            return super().load_overload(sig, target_context)  # type: ignore[no-untyped-call]
         except Exception:  # noqa: BLE001 - unpickling can raise any exception
             self._discard_index()
             return None
+
+    def _load_without_compiler(self, sig: Any, target_context: Any) -> Any:
+        """Numba's own method first imports all that it can compile, including SciPy, which takes half a second.
+
+        Compiled loops over integers need only its memory manager.
+        """
+        from numba.core.runtime import rtsys
+
+        rtsys.initialize(target_context)  # type: ignore[no-untyped-call]
+        return self._load_overload(sig, target_context)  # type: ignore[no-untyped-call]
 
     def _discard_index(self) -> None:
         """Empties the cache's broken index file. Otherwise numba would fail on it again when saving the new code."""

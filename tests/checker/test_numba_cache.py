@@ -75,3 +75,9 @@ def test_kernel_runs_even_if_its_stale_cache_cannot_be_replaced(folder: Path, mo
     # Root can write anywhere, so permissions would not do.
     monkeypatch.setattr("numba.core.caching.IndexDataCacheFile._open_for_write", refuse_to_write)
     assert not is_served_from_cache("new_name")
+
+
+def test_cache_works_if_numbas_internals_have_changed(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("numba.core.runtime.rtsys.__class__.initialize")
+    monkeypatch.setattr("numba.core.cpu.CPUContext.refresh", lambda _: None)  # Today's numba would miss the method.
+    assert is_served_from_cache("old_name")
