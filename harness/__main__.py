@@ -154,11 +154,13 @@ def run_command_line(arguments: list[str]) -> int:
 def _report_error(error: Exception, arguments: list[str]) -> int:
     """Prints an exception that no command has handled, and returns the exit status for it."""
     # These imports come late because `--help` needs neither NumPy nor msgspec.
-    from splitbrain.checker import HistoryError
-    from splitbrain.harness.cluster import ClusterError
-    from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
-    from splitbrain.harness.util.files import format_path_as_valid_unicode
-
+    try:
+        from splitbrain.checker import HistoryError
+        from splitbrain.harness.cluster import ClusterError
+        from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
+        from splitbrain.harness.util.files import format_path_as_valid_unicode
+    except Exception as import_error:  # noqa: BLE001 - a broken library or a lack of memory may have caused both errors
+        return _report_internal_error(import_error)
     if isinstance(error, UsageError | HistoryError):
         _print_error(str(error))
         return EXIT_USAGE
@@ -172,6 +174,10 @@ def _report_error(error: Exception, arguments: list[str]) -> int:
     if isinstance(error, UnicodeEncodeError) and non_utf8_arguments:
         _print_error(f"paths and names must be text in UTF-8, not {os.fsencode(non_utf8_arguments[0])!r}")
         return EXIT_USAGE
+    return _report_internal_error(error)
+
+
+def _report_internal_error(error: Exception) -> int:
     message = "internal error, not a failure of the store: please report it with these lines"
     logging.getLogger("splitbrain").error(message, exc_info=error)
     return EXIT_INFRASTRUCTURE

@@ -75,3 +75,11 @@ def test_plain_values_are_converted_as_typer_does(name: str) -> None:
         for value in (None, parameter.default, *values):
             expected = convert_or_describe_error(partial(type(parameter).process_value, parameter), context, value)
             assert convert_or_describe_error(parameter.process_value, context, value) == expected, parameter.name
+
+
+def test_library_that_cannot_be_imported_is_no_violation() -> None:
+    code = f"import sys; sys.modules['msgspec'] = None\n{LIST_MODULES}"
+    command = [sys.executable, "-P", "-c", code, "check", "history.jsonl"]
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert process.returncode == 4
+    assert "msgspec" in process.stderr
