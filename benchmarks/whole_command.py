@@ -7,6 +7,7 @@ time divided by that of this clone. This Python runs the launchers, so that a ve
     .venv/bin/python -m benchmarks.whole_command [--porcupine PROGRAM] [--earlier CLONE] [--operations 1000,1000000]
 
 `benchmarks/porcupine/main.go` says how to build the program for `--porcupine`.
+Its reader is `benchmarks/porcupine/jsonl.go`.
 """
 
 from __future__ import annotations

@@ -31,9 +31,9 @@ class _RecoveringCache(FunctionCache):
 
         Compiled loops over integers need only its memory manager.
         """
-        from numba.core.runtime import rtsys
+        from numba.core.runtime.nrt import rtsys
 
-        rtsys.initialize(target_context)  # type: ignore[no-untyped-call]
+        rtsys.initialize(target_context)
         return self._load_overload(sig, target_context)  # type: ignore[no-untyped-call]
 
     def _discard_index(self) -> None:
