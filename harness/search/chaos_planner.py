@@ -263,11 +263,12 @@ class _EpisodePlanner:
         `TIME_SHARES` lists the categories, such as `crash`, and the share of the time that each should get. Returns the
         category's name and the planned faults.
         """
-        if overdue_types := self._list_overdue_types():
-            fault_type = self._rng.choice(overdue_types)
-            return _episode_type_of(fault_type), [self._plan_least_tried_kind(fault_type, start_ns)]
         if self._holds.is_episode_due(planned_seconds):
             return HOLDS, self._holds.plan_episode(start_ns)
+        if overdue_types := self._list_overdue_types():
+            fault_type = self._rng.choice(overdue_types)
+            overdue = self._plan_least_tried_kind(fault_type, start_ns)
+            return _episode_type_of(fault_type), self._holds.accompany([overdue], start_ns, planned_seconds)
         shares = self._select_shares()
         scores = {name: seconds / shares[name] for name, seconds in self._seconds_used.items()}
         if not all(map(_restarts_nodes, self._list_untried_compounds())):

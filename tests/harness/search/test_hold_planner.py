@@ -74,6 +74,13 @@ def test_holds_respect_what_the_run_does_without(plan, kinds):
     assert list_hold_kinds(plan) == kinds
 
 
+def test_overdue_faults_do_not_keep_holds_away():
+    history = SearchHistory(totals=SearchTotals(runs=10, seconds=600))
+    for seed in range(5):
+        faults = plan_chaos_schedule(make_plan(seconds=60.0, seed=seed), history)
+        assert "hold" in {fault.family for fault in faults[:10]}
+
+
 def test_holds_get_all_the_time_if_nothing_else_is_allowed():
     others = [name for name in SCHEDULABLE_TYPES if name != "hold"]
     faults = plan_chaos_schedule(make_plan(seconds=30.0), SearchHistory(), others)
