@@ -69,6 +69,10 @@ def main() -> None:
                 compare_listing("versioned", prefix="a")
                 compare_listing("versioned", prefix="a", page_size=1)
                 compare_listing("versioned", after="da")
+                for key in ("a1", "a2", "a3", "a4"):
+                    s3.put_object(Bucket="versioned", Key=key, Body=b"x")
+                    s3.delete_object(Bucket="versioned", Key=key)
+                compare_listing("versioned", page_size=2)
             finally:
                 server.kill()
 
