@@ -20,6 +20,7 @@ from splitbrain.harness.cluster import (
     UnsupportedFault,
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.holds.place_coverage import PlaceCoverage
 from splitbrain.harness.util.units import MILLISECOND
 
 LATENCY_NS = 2 * MILLISECOND
@@ -52,7 +53,7 @@ class FakeCluster:
         self.interrupt_at_ns: int | None = None
         # A whole run also uses these parts of `RealCluster`. The fake nodes have no logs and no local data to compare.
         self.nodes: dict[str, Any] = {}
-        self.context = SimpleNamespace(admin=SimpleNamespace(has_local_state=False))
+        self.context = SimpleNamespace(admin=SimpleNamespace(has_local_state=False), place_coverage=PlaceCoverage())
         self.backend = SimpleNamespace(list_caveats=list, disks=None)
         self._clock = 0
         self._state: dict[str, Any] = {}
