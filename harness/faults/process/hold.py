@@ -46,7 +46,7 @@ from splitbrain.harness.holds.tracer import HoldProgress, HoldRequest
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 
 HOLD_MECHANISM = "ptrace, with one-shot breakpoints"
-NO_PLACE_REACHED = "no thread came to a place where it could be held"
+NO_PLACE_REACHED = "no thread came to a breakpoint, or the fault ended before the breakpoints were set"
 POLL_INTERVAL_SECONDS = 0.03
 TURNAROUND_SAMPLES = 100
 MAX_SEED = 2**31
