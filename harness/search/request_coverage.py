@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
+from splitbrain.harness.analysis.client_errors import CAS_REJECTIONS
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.config.plan import Plan
 from splitbrain.workloads.catalog import WORKLOADS
@@ -41,7 +42,7 @@ def count_request_tries(history: Iterable[Event]) -> dict[str, int]:
             arguments[event["op"]] = event["value"]
             continue
         argument = arguments.pop(event["op"], None)
-        if event["type"] == "ok" or event.get("error", ("",))[0] == "cas-mismatch":
+        if event["type"] == "ok" or event.get("error", ("",))[0] in CAS_REJECTIONS:
             for kind in sorted(_classify_request(event, argument)):
                 tries[kind] = tries.get(kind, 0) + 1
     return tries

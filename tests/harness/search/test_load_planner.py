@@ -76,11 +76,12 @@ def test_a_search_history_without_requests_continues():
     assert history.requests == {"cas": RequestKindStats(tries=7, failures=1)}
 
 
-def test_served_requests_are_counted_and_the_wrong_one_is_suspect():
+@pytest.mark.parametrize("rejection", ["cas-mismatch", "cas-refused"])
+def test_served_requests_are_counted_and_the_wrong_one_is_suspect(rejection):
     events = []
     for f, value, completion in [
         ("cas", [UNWRITTEN_VALUE, 1], {"type": "ok"}),
-        ("cas", [5, 2], {"type": "fail", "error": ["cas-mismatch", 1]}),
+        ("cas", [5, 2], {"type": "fail", "error": [rejection, 1]}),
         ("write", 3, {"type": "info", "error": ["timeout", ""]}),
         ("read", None, {"type": "ok", "request_kinds": ["read:cursor"]}),
     ]:
