@@ -12,6 +12,7 @@ import select
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -127,7 +128,7 @@ class ProgramProcess:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._stdin.close()
         self._stdout.close()
-        # Wait only briefly for the killed process. A large process may take longer to exit, and `subprocess` then reaps
-        # it later.
-        with suppress(subprocess.TimeoutExpired):
+        try:
             self._process.wait(EXIT_WAIT_SECONDS)
+        except subprocess.TimeoutExpired:  # A large process may take longer to exit.
+            threading.Thread(target=self._process.wait, daemon=True).start()
