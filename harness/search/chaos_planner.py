@@ -144,10 +144,6 @@ def _is_coarse(kind: str) -> bool:
     return kind.rpartition(":")[2] in COARSE_COMPOUND_FAULTS
 
 
-def _restarts_nodes(compound_kind: str) -> bool:
-    return KILL.name in COMPOUND_FAULTS[compound_kind.rpartition(":")[2]].fault_types
-
-
 def _list_opening_power_cuts(search_history: SearchHistory, kinds: Sequence[str]) -> list[str]:
     """Returns the power cuts of all nodes, if none has been tried yet or the store does not seem to sync."""
     cuts = [kind for kind in kinds if kind.endswith(":all")] or list(kinds[:1])
@@ -214,11 +210,9 @@ class _EpisodePlanner:
         )
 
     def _select_shares(self) -> Mapping[str, float]:
-        return _select_time_shares(self._search_history, has_untried_compounds=bool(self._list_untried_compounds()))
-
-    def _list_untried_compounds(self) -> list[str]:
-        compounds = self._kinds_by_type.get(COMPOUND.name, ())
-        return [kind for kind in compounds if not _is_coarse(kind) and not self._attempts_by_kind[kind]]
+        compounds = [kind for kind in self._kinds_by_type.get(COMPOUND.name, ()) if not _is_coarse(kind)]
+        has_untried_compounds = not all(self._attempts_by_kind[kind] for kind in compounds)
+        return _select_time_shares(self._search_history, has_untried_compounds=has_untried_compounds)
 
     def plan_all_episodes(self, opt_in_kinds: Sequence[str]) -> list[Fault]:
         """Returns the faults of the whole run, including the `opt_in_kinds` that the user has explicitly enabled."""
@@ -271,9 +265,6 @@ class _EpisodePlanner:
             return _episode_type_of(fault_type), self._holds.accompany([overdue], start_ns, planned_seconds)
         shares = self._select_shares()
         scores = {name: seconds / shares[name] for name, seconds in self._seconds_used.items()}
-        if not all(map(_restarts_nodes, self._list_untried_compounds())):
-            # If nodes start slowly, one crash takes as long as all compound faults without restarts together.
-            scores.pop(CRASH.name, None)
         episode_type = self._pick_lowest_scoring(scores, scores)
         if episode_type == MIXTURE:
             mixture = self._plan_overlapping_faults(start_ns, planned_seconds)
@@ -351,7 +342,7 @@ class _EpisodePlanner:
             return attempts
         if _is_coarse(kind):
             return attempts + 0.75
-        return attempts + 0.25 * _restarts_nodes(kind)
+        return attempts + 0.25 * (KILL.name in COMPOUND_FAULTS[kind.rpartition(":")[2]].fault_types)
 
     def _plan_fault_of_kind(self, kind: str, start_ns: int, rng: Random | None = None) -> Fault:
         rng = rng or self._rng

@@ -185,14 +185,6 @@ def test_new_search_plays_each_precise_compound_fault_early(seed):
     assert 0 < sum(fault.family == "crash" and fault.at < first[-1].at for fault in faults) <= len(precise) / 2
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_new_search_plays_compound_faults_without_restarts_before_the_first_crash(seed):
-    faults = plan_chaos_schedule(make_chaos_plan(seed, seconds=60), SearchHistory())
-    first_crash = next(fault for fault in faults if fault.family == "crash")
-    earlier_kinds = {fault.kind for fault in faults if fault.at < first_crash.at}
-    assert earlier_kinds >= {"paused-leader", "deposed-leader", "late-responses"}
-
-
 @pytest.mark.parametrize("misses, is_next", [(1, True), (2, False)])
 def test_compound_fault_that_missed_its_state_gets_one_early_retry(misses, is_next):
     missed = "compound:figure-8"
