@@ -9,6 +9,7 @@ import msgspec
 import numpy as np
 import pandas as pd
 
+from splitbrain.harness.analysis.client_errors import CAS_REJECTIONS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
@@ -65,7 +66,7 @@ def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics
     except FileNotFoundError:
         return RunMetrics(record, metrics)
     # A compare-and-set that was rejected because the value did not match still counts as a response.
-    is_cas_mismatch = (operations["type"] == "fail") & operations["error"].isin(["cas-mismatch", "cas-refused"])
+    is_cas_mismatch = (operations["type"] == "fail") & operations["error"].isin(CAS_REJECTIONS)
     has_response = (operations["type"] == "ok") | is_cas_mismatch
     is_during_faults = operations["start"] >= (plan.baseline_ns if plan.side and plan.faults else 0)
     metrics["availability"] = has_response[is_during_faults].mean() if is_during_faults.any() else has_response.mean()
