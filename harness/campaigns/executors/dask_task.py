@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import stat
 import subprocess
 import sys
 import tempfile
@@ -55,14 +56,23 @@ def _get_thread_subprocess(source_zip: bytes, digest: str) -> Any:
 
 
 def _unpack_source_tree(source_zip: bytes, digest: str) -> Path:
-    folder = Path(tempfile.gettempdir(), f"splitbrain-{os.getuid()}", digest)
+    folder = _make_private_folder() / digest
     if not folder.is_dir():
-        folder.parent.mkdir(mode=0o700, exist_ok=True)
         temporary_folder = tempfile.mkdtemp(dir=folder.parent)
         zipfile.ZipFile(io.BytesIO(source_zip)).extractall(temporary_folder)
         # The rename fails if another thread has already unpacked the same source code, which is harmless.
         with contextlib.suppress(OSError):
             Path(temporary_folder).rename(folder)
+    return folder
+
+
+def _make_private_folder() -> Path:
+    """The name is predictable, so another user may have created the folder first, with code of their own in it."""
+    folder = Path(tempfile.gettempdir(), f"splitbrain-{os.getuid()}")
+    folder.mkdir(mode=0o700, exist_ok=True)
+    status = folder.lstat()
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o022:
+        raise PermissionError(f"{folder} is not private to the worker's user: remove it, or set TMPDIR for the worker")
     return folder
 
 
