@@ -60,7 +60,8 @@ def serve_remote_campaign_jobs(
             resources += [f"{cluster}=1" for cluster in _detect_real_cluster_types()]
         arguments = ["distributed.cli.dask_worker", address, "--no-nanny"]
         arguments += ["--nthreads", str(threads), "--resources", ",".join(resources)]
-    argv = [sys.executable, "-m", *arguments, "--no-dashboard"]
+    # Even without a dashboard, Dask serves its logs and metrics over HTTP, by default on all interfaces.
+    argv = [sys.executable, "-m", *arguments, "--no-dashboard", "--dashboard-address", "127.0.0.1:0"]
     os.execve(sys.executable, argv, environment)  # noqa: S606 - this process becomes the Dask worker or scheduler
 
 
