@@ -125,6 +125,7 @@ def _html_environment() -> jinja2.Environment:
     )
     filters: dict[str, Callable[..., object]] = {
         "code": _format_as_markdown_code,
+        "code_spans": _render_code_spans,
         "counted": format_count,
         "coverage_headline": format_fault_coverage_headline,
         "duration": format_duration,
@@ -156,6 +157,12 @@ def _escape_unless_markup(value: Any) -> str:
 
 def _format_as_markdown_code(text: str) -> Markup:
     return Markup(format_markdown_code(text))  # noqa: S704 - The code fence already neutralizes the text.
+
+
+def _render_code_spans(text: str) -> Markup:
+    """Escapes a message for HTML, and shows the names that it has in backticks as code."""
+    html = re.sub(r"(?<!\S)`([^`]+)`(?!\w)", r"<code>\1</code>", str(Markup.escape(text)))
+    return Markup(html)  # noqa: S704 - The text is escaped.
 
 
 def _format_timestamp(at_ns: int | None) -> str:
