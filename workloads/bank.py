@@ -67,4 +67,5 @@ BANK = Workload(
             ("balances", None, _make_balances(70, 130)),
         ),
     ),
+    needs_snapshot_reads=True,
 )

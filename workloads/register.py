@@ -186,4 +186,5 @@ PAIR = replace(
             ("read-pair", None, 2),
         ),
     ),
+    needs_snapshot_reads=True,
 )

@@ -119,6 +119,8 @@ class Workload(EarlierKeywords, frozen=True):
     and timers, which must be served, and models that are too hard to check with fewer keys. For built-in ones only."""
     linearizability_model: str = ""
     """A second model, which checks linearizability if `model` finds only certain anomalies. For built-in ones only."""
+    needs_snapshot_reads: bool = False
+    """Whether a read must see one consistent state of several keys. For built-in ones only."""
 
     def __post_init__(self) -> None:
         self._merge_earlier_keywords(_DEFAULTS)

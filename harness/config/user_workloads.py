@@ -84,13 +84,14 @@ def _register_workloads_of_module(module: ModuleType, path: Path, file: str) -> 
     for workload in workloads:
         _validate_user_workload(workload, path, file)
         model = _resolve_model_reference(workload.model, module, path)
-        # A copy of a built-in workload inherits the last two fields, which need not suit its own generator and model.
+        # A copy of a built-in workload inherits the last three fields, which need not suit its own generator and model.
         WORKLOADS[workload.name] = msgspec.structs.replace(
             workload,
             model=model,
             final_phase=_choose_final_phase(workload),
             is_flexible=False,
             linearizability_model="",
+            needs_snapshot_reads=False,
         )
         _source_files_by_workload[workload.name] = str(path)
     return tuple(names)

@@ -41,8 +41,6 @@ SINGLE_OBJECT_GUARANTEES = {
 TOTALLY_AVAILABLE_PREFIX = "totally-available-"
 SNAPSHOT_LEVEL_SUFFIXES = ("serializable", "snapshot-isolation", "repeatable-read")
 """The name suffixes of the isolation levels at which a transaction reads one consistent state of all keys."""
-MULTI_KEY_WORKLOADS = frozenset({"pair", "bank"})
-"""The workloads whose reads must see one consistent state of several keys."""
 MODELS_WITHOUT_READS = frozenset({"unique-ids", "echo"})
 """These are checked alike under every consistency model."""
 
@@ -88,7 +86,7 @@ def list_unpromised_requests(consistency: str) -> list[str]:
 def _suits_read_after_write(workload: Workload) -> bool:
     if workload.invariants or workload.model_checks_promise or workload.model in MODELS_WITHOUT_READS:
         return True
-    needs_atomic_updates = workload.name in {"cas", *MULTI_KEY_WORKLOADS} or "append" in workload.kinds
+    needs_atomic_updates = workload.name == "cas" or workload.needs_snapshot_reads or "append" in workload.kinds
     has_other_promise = workload.eventual or workload.promise not in {"", READ_AFTER_WRITE}
     return workload.model in READ_AFTER_WRITE_MODELS and not needs_atomic_updates and not has_other_promise
 
@@ -103,7 +101,7 @@ def explain_why_workload_is_unsupported(workload: Workload, consistency: str) ->
         return f"needs more than {READ_AFTER_WRITE} promises: use read-write, strings, set or ordered"
     if consistency in CONSISTENCY_MODELS:
         return None
-    allows_torn_reads = workload.name in MULTI_KEY_WORKLOADS and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)
+    allows_torn_reads = workload.needs_snapshot_reads and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)
     if allows_torn_reads or workload.model == "txn":
         return f"cannot show whether a store keeps {consistency}, since its model allows less: use txn-list-append"
     return None
