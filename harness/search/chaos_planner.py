@@ -95,9 +95,9 @@ FILE_DAMAGE_AFTER_SHARE = 0.5
 # The delay before the first fault, which gives the clients time to write some data.
 WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
-# The assumed duration of a multi-step fault such as `crash`, whose real duration varies. This estimate is used until a
-# run has measured how long such faults take.
-ASSUMED_SCRIPT_SECONDS = 3.5
+# The assumed durations of faults with several steps, until a run has measured them.
+ASSUMED_SCRIPT_SECONDS = 2.5
+ASSUMED_CRASH_SECONDS = 7.0  # A crash waits for several starts in a row.
 # Later faults wait for a compound fault that overruns its slot, but do not move up if it ends early.
 COMPOUND_SLOT_SECONDS = 1.0
 # The length of the planned fault schedule, relative to the length of the run. For example, a run of 60 s gets 90 s of
@@ -373,10 +373,13 @@ class _EpisodePlanner:
         return min(shuffled_copy(self._rng, list(names)), key=scores.__getitem__)
 
     def _estimate_script_seconds(self, fault_type: str) -> float:
-        stats = self._search_history.stats_of_fault_type(fault_type)
-        if not stats.attempts:
-            return ASSUMED_SCRIPT_SECONDS * self._plan.time_scale
-        return stats.seconds / stats.attempts
+        """Counts only the kinds that can be planned. A crash at the first start takes none of the run's time."""
+        all_stats = [
+            stats for kind, stats in self._search_history.kinds.items() if kind in self._kinds_by_type[fault_type]
+        ]
+        if attempts := sum(stats.attempts for stats in all_stats):
+            return sum(stats.seconds for stats in all_stats) / attempts
+        return (ASSUMED_CRASH_SECONDS if fault_type == CRASH.name else ASSUMED_SCRIPT_SECONDS) * self._plan.time_scale
 
     def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:
         """Shortens faults so that they fit into a very short run.

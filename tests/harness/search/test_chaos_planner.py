@@ -242,3 +242,21 @@ def test_faults_that_several_runs_have_not_reached_come_first(seed):
     faults = plan_chaos_schedule(make_chaos_plan(seed), memory)[:2]
     assert {fault.family for fault in faults} == {"members", "compound"}
     assert all(format_fault_type_and_variant(fault).startswith(unreached) for fault in faults)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_first_run_plays_several_compound_faults_before_its_second_crash(seed):
+    types = [fault.family for fault in plan_chaos_schedule(make_chaos_plan(seed, seconds=60), SearchHistory())]
+    second_crash = types.index("crash", types.index("crash") + 1)
+    assert types[:second_crash].count("compound") >= 6
+
+
+def test_crashes_at_the_first_start_do_not_make_other_crashes_look_short():
+    def plan_after(first_start_crashes):
+        attempts = [FaultAttempt("crash:kill", 8.0, took_effect=True)]
+        attempts += [FaultAttempt("crash", 0.0, took_effect=True)] * first_start_crashes
+        history = SearchHistory()
+        history.add_run(SearchRunRecord(SearchTotals(runs=1), attempts))
+        return [fault.family for fault in plan_chaos_schedule(make_chaos_plan(seconds=120), history)]
+
+    assert plan_after(3) == plan_after(0)
