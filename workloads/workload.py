@@ -20,6 +20,8 @@ from splitbrain.workloads.invariant_generator import InvariantGenerator
 from splitbrain.workloads.invariants import InvariantWorkload, Read
 from splitbrain.workloads.request_kinds import select_request_kinds
 
+# These data models treat a key as a register: a read returns one value, which some client must have written.
+REGISTER_MODELS = frozenset({"register", "cas-register", "key-value", "kv"})
 # A required field needs a default, since it or a field before it may be given under an earlier keyword.
 _REQUIRED: Any = msgspec.UNSET
 

@@ -22,10 +22,9 @@ from splitbrain.checker.sessions.lagging_replicas import LaggingCounter, Lagging
 from splitbrain.checker.sessions.past_states import SEARCH_BUDGET, check_past_states
 from splitbrain.harness.adapters.api import SEQUENTIAL, SESSIONS
 from splitbrain.harness.adapters.declarations.consistency_levels import TRANSACTION_MODELS
-from splitbrain.workloads.workload import Workload
+from splitbrain.workloads.workload import REGISTER_MODELS, Workload
 
 MODELS_WITH_COMMUTING_UPDATES = frozenset({"set-full", "grow-only-set", "counter", "bank"})
-REGISTER_MODELS = frozenset({"register", "cas-register", "key-value", "kv"})
 TRANSACTION_ANOMALIES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({"G1a", "garbage-read", "duplicate-elements"})
 
 HistoryChecker = Callable[[History, Model], Verdict]

@@ -12,9 +12,8 @@ from typing import Any, NamedTuple
 
 from splitbrain.harness.util.units import NEVER_NS
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.workload import Workload
+from splitbrain.workloads.workload import REGISTER_MODELS, Workload
 
-REGISTER_MODELS = frozenset({"register", "cas-register", "key-value", "kv"})
 MODELS_WITH_VISIBLE_UPDATES = REGISTER_MODELS | {"append", "set-full", "counter"}
 MIN_INVISIBLE_UPDATES = 10
 MAX_KEYS = 100

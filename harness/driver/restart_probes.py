@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.user_workloads import workload_source_file
-from splitbrain.harness.driver.frozen_reads import REGISTER_MODELS
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, RECOVERY_PROBE_KEY, LoopState
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.load import Invocation
+from splitbrain.workloads.workload import REGISTER_MODELS
 
 INTERVAL_NS = 3 * SECOND
 FIRST_UNUSED_VALUE = 10**9

@@ -29,13 +29,12 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.workload import REGISTER_MODELS
 
 PROPERTIES_FILE = "checks/promises.json"
 MINORITY_WRITE_RULE = "consistency-over-availability"
 # The built-in store's longest election timeout. For a slower store, it is multiplied by that store's `time_scale`.
 ELECTION_TIMEOUT_SECONDS = 0.6
-# These data models treat a key as a register: a read returns one value, which some client must have written.
-REGISTER_MODELS = frozenset({"cas-register", "register", "key-value", "kv"})
 LIST_MODELS = frozenset({"append"})
 UPDATE_FUNCTIONS = frozenset({"write", "put", "cas", "append", "delete"})
 TERM_AND_LOG_RULES = frozenset(
