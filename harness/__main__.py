@@ -269,7 +269,9 @@ def _reflow_help_text(text: str) -> str:
 
 
 def _escape_markup(text: str) -> str:
-    from rich.markup import escape  # `splitbrain --help` does not need rich.
+    if "[" not in text:
+        return text
+    from rich.markup import escape  # Short commands do not need rich.
 
     return escape(text)
 

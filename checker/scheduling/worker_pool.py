@@ -35,8 +35,8 @@ if TYPE_CHECKING:  # `multiprocessing` is imported late, because a short check s
     from multiprocessing.connection import Connection
     from multiprocessing.process import BaseProcess
 
-IN_PROCESS_SECONDS = 0.1
-"""How long keys are checked in this process before workers are started. Starting workers takes about as long."""
+IN_PROCESS_SECONDS = 0.2
+"""How long keys are checked in this process before workers are started. Two workers pay only for more work."""
 
 _PR_SET_PDEATHSIG = 1
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}

@@ -80,7 +80,6 @@ from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
-from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.text import format_count
 
 HELP = """Decide whether a recorded history is linearizable, or whether its transactions are consistent.
@@ -336,7 +335,7 @@ def _check_and_print_warnings(
     that the user knows.
     """
     file = original_file or history
-    display = CheckProgressDisplay(EscapingConsole(stderr=True), str(file))
+    display = CheckProgressDisplay(str(file))
     interrupted = False
     try:
         with _add_file_name_to_errors(file, settings):

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import TYPE_CHECKING
 
-from rich.console import Console
-
 from splitbrain.checker import Progress
-from splitbrain.harness.util.progress import ProgressBar
 from splitbrain.harness.util.text import format_count
 
 if TYPE_CHECKING:
     from splitbrain.checker.follow import FollowProgress
+    from splitbrain.harness.util.progress import ProgressBar
 
 TERMINAL_DELAY_SECONDS = 0.3  # A check that ends sooner than this shows no progress bar at all.
 TERMINAL_INTERVAL_SECONDS = 0.1
@@ -22,11 +21,11 @@ LOG_INTERVAL_SECONDS = 5.0
 class CheckProgressDisplay:
     """Shows how far the check of one history has come."""
 
-    def __init__(self, console: Console, file_name: str) -> None:
-        self._console = console
+    def __init__(self, file_name: str) -> None:
+        self._is_terminal = sys.stderr.isatty()
         self._file_name = file_name
         self._started_at = time.monotonic()
-        delay_seconds = TERMINAL_DELAY_SECONDS if console.is_terminal else LOG_INTERVAL_SECONDS
+        delay_seconds = TERMINAL_DELAY_SECONDS if self._is_terminal else LOG_INTERVAL_SECONDS
         self._next_update_at = self._started_at + delay_seconds
         self._bar: ProgressBar | None = None
 
@@ -48,13 +47,16 @@ class CheckProgressDisplay:
         now = time.monotonic()
         if now < self._next_update_at:
             return
-        if self._console.is_terminal:
+        from splitbrain.harness.util.progress import EscapingConsole, ProgressBar  # A short check needs no rich.
+
+        console = EscapingConsole(stderr=True)
+        if self._is_terminal:
             self._next_update_at = now + TERMINAL_INTERVAL_SECONDS
             if self._bar is None:
                 # The bar must not start a thread, because the checker forks, which is safe only with a single thread.
-                self._bar = ProgressBar(self._console, "{task.completed:,.0f} {task.description}", threaded=False)
+                self._bar = ProgressBar(console, "{task.completed:,.0f} {task.description}", threaded=False)
             self._bar.update_progress(completed, total, status)
         else:
             self._next_update_at = now + LOG_INTERVAL_SECONDS
             line = f"{now - self._started_at:5.1f} s: {self._file_name}: {completed:,} {status}"
-            self._console.print(line, markup=False, highlight=False, soft_wrap=True)
+            console.print(line, markup=False, highlight=False, soft_wrap=True)

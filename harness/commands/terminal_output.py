@@ -2,32 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
-from rich.console import Console
-from rich.markup import escape
 
 from splitbrain.checker import terminal_escaping
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.signals import redirect_to_devnull
 from splitbrain.harness.util.text import escape_for_terminal
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # A short `check` imports neither.
+    from rich.console import Console
+
     from splitbrain.harness.analysis.client_errors import ClientError
 
 EXIT_INTERRUPTED = 3
 LABEL_WIDTH = 12
-VERDICT_STYLES = {
-    **dict.fromkeys((Outcome.PASS, "valid"), "bold green"),
-    **dict.fromkeys((Outcome.VIOLATION, "invalid"), "bold red"),
-    **dict.fromkeys((Outcome.INCONCLUSIVE, "unknown"), "bold yellow"),
-    Outcome.INFRASTRUCTURE: "bold",
+VERDICT_COLOURS = {
+    **dict.fromkeys((Outcome.PASS, "valid"), "green"),
+    **dict.fromkeys((Outcome.VIOLATION, "invalid"), "red"),
+    **dict.fromkeys((Outcome.INCONCLUSIVE, "unknown"), "yellow"),
 }
 
 JsonOption = Annotated[
@@ -49,9 +48,13 @@ def print_json(value: object) -> None:
     )
     # GitHub Actions would interpret "##[" in the output as a command. So the second "#" is written as a JSON escape,
     # which a JSON parser turns back into "#".
-    text = text.replace("##[", "#\\u0023[")
+    _write_line(text.replace("##[", "#\\u0023["))
+
+
+def _write_line(text: str) -> None:
     try:
         sys.stdout.write(f"{text}\n")
+        sys.stdout.flush()
     except BrokenPipeError:
         # A reader such as `head` has closed the pipe. Discard the remaining output, so that the exit status still
         # reports the command's result.
@@ -65,17 +68,26 @@ def print_notice(message: str) -> None:
 
 def make_stdout_console() -> Console:
     """Returns a console for standard output, which escapes control characters and uses colours on a terminal."""
+    from splitbrain.harness.util.progress import EscapingConsole
+
     return EscapingConsole(soft_wrap=True, highlight=False)
 
 
 def print_plain(text: str = "") -> None:
-    """Prints text to standard output without interpreting rich's markup in it."""
-    make_stdout_console().print(escape(text))
+    """Prints text to standard output, with control characters escaped."""
+    _write_line(escape_for_terminal(text))
+
+
+def _should_use_colours() -> bool:
+    is_terminal = sys.stdout.isatty() or bool(os.environ.get("FORCE_COLOR"))
+    return is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def print_verdict(verdict: str, headline: str, details: Iterable[str] = ()) -> None:
     """Prints an outcome or a verdict in colour with a short headline, and then each detail on its own line."""
-    make_stdout_console().print(f"[{VERDICT_STYLES[verdict]}]{verdict}[/]  {escape(headline)}")
+    if _should_use_colours():
+        verdict = typer.style(verdict, fg=VERDICT_COLOURS.get(verdict), bold=True)
+    _write_line(f"{verdict}  {escape_for_terminal(headline)}")
     for detail in details:
         print_plain(f"    {detail}")
 
@@ -88,6 +100,8 @@ def print_lines_with_label(label: str, *lines: str) -> None:
 
 def print_client_errors(errors: Iterable[ClientError], outcome: Outcome) -> None:
     """Prints the most frequent errors of a run's clients, one per line."""
+    from rich.markup import escape
+
     from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
 
     for index, error in enumerate(select_client_errors_to_show(errors, outcome)):

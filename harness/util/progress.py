@@ -98,7 +98,9 @@ class ProgressBar(ProgressReporter):
         from rich.progress import BarColumn, Progress, TextColumn  # Short commands draw no bar.
 
         columns = BarColumn(bar_width=24), TextColumn(text_format, markup=False)
-        self._progress = Progress(*columns, console=console, transient=True, auto_refresh=threaded)
+        self._progress = Progress(
+            *columns, console=console, transient=True, auto_refresh=threaded, redirect_stdout=False
+        )
         self._is_threaded = threaded
         self._task: TaskID | None = None
         self._console = console

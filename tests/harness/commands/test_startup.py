@@ -14,6 +14,7 @@ from typer.exceptions import TyperException
 from typer.main import get_command
 
 from splitbrain.harness.__main__ import COMMANDS, build_app
+from splitbrain.harness.commands.terminal_output import print_verdict
 
 LIST_MODULES = """
 import atexit, sys
@@ -22,7 +23,7 @@ from splitbrain.__main__ import main
 main()
 """
 NEVER_NEEDED = {
-    *("pydantic", "markdown_it", "rich.progress", "numba", "numpy.ma", "scipy", "pandas", "pyarrow", "docker", "ssl"),
+    *("pydantic", "markdown_it", "rich", "numba", "numpy.ma", "scipy", "pandas", "pyarrow", "docker", "ssl"),
     "multiprocessing",
     *("raftnode", "workloads", "harness.adapters", "harness.faults", "harness.config", "checker.streaming"),
 }
@@ -38,7 +39,7 @@ def list_imported_modules(*arguments: str, status: int = 0) -> set[str]:
 
 
 def test_help_imports_no_checker() -> None:
-    assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec", "rich"}
+    assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec"}
 
 
 @pytest.mark.parametrize(
@@ -83,3 +84,23 @@ def test_library_that_cannot_be_imported_is_no_violation() -> None:
     process = subprocess.run(command, capture_output=True, text=True, check=False)
     assert process.returncode == 4
     assert "msgspec" in process.stderr
+
+
+@pytest.mark.parametrize(
+    "is_terminal, variables, has_colours",
+    [
+        (True, {}, True),
+        (False, {}, False),
+        (False, {"FORCE_COLOR": "1"}, True),
+        (True, {"NO_COLOR": "1"}, False),
+        (True, {"TERM": "dumb"}, False),
+    ],
+)
+def test_verdict_has_colours_only_where_they_are_wanted(is_terminal, variables, has_colours, monkeypatch, capsys):
+    for name in ("FORCE_COLOR", "NO_COLOR", "TERM"):
+        monkeypatch.setenv(name, variables.get(name, ""))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
+    print_verdict("invalid", "[b]\x1b[2J", ["C:\\"])
+    verdict, text = capsys.readouterr().out.split("  ", 1)
+    assert ("\x1b[31m" in verdict) == has_colours
+    assert text == "[b]\\x1b[2J\n    C:\\\n"
