@@ -62,7 +62,7 @@ def read_events(text: str) -> NumberedEvents:
 
 def _restore_precise_times(event: Any, text: str) -> Any:
     """Re-parses times as `Decimal` if a float would round them, as with epoch seconds that have nine decimals."""
-    if isinstance(event, dict) and _HIGH_PRECISION_NUMBER.search(text):
+    if isinstance(event, dict) and "." in text and _HIGH_PRECISION_NUMBER.search(text):
         exact_event = json.loads(text, parse_float=Decimal, parse_constant=convert_nan_or_infinity_to_string)
         event |= {
             name: value

@@ -1,4 +1,4 @@
-"""Checks many keys together in one compiled search, if each key has only a few operations.
+"""Checks many keys together in one search, if each key has only a few operations.
 
 For such a key, setting up a search costs far more than running it. Sharing one search therefore saves most of the time.
 """
@@ -12,15 +12,14 @@ import numpy as np
 
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..models.base import Model
+from ..search.batched_register_search import can_prove_all_by_zones, find_linearizable_registers
 from ..subhistories import SelectedOperations
 from ..verdict import Valid
 from .key_check import KeyCheck, KeyResult
 
 _MIN_TOTAL_OPS = 1 << 13
-"""The minimum total number of operations for checking keys in batches.
-
-With fewer, checking the keys one by one is faster than loading the compiled search.
-"""
+"""The minimum total number of operations for which loading the compiled search pays."""
+_MIN_KEYS_WITHOUT_NUMBA = 16
 _MAX_OPS_PER_OBJECT = 1 << 10
 """The maximum number of operations of a key in a batch. A key with more is checked separately."""
 _OPS_PER_BATCH = 1 << 13
@@ -44,11 +43,14 @@ def check_small_keys_in_batches(
             small_objects.append(check.operations)
     cumulative_ops = np.cumsum([len(operations) for operations in small_objects])
     if len(small_checks) < 2 or cumulative_ops[-1] < _MIN_TOTAL_OPS:
+        seconds_before = meter.elapsed_seconds()
+        is_worth_trying = len(small_checks) >= _MIN_KEYS_WITHOUT_NUMBA and not meter.is_exhausted()
+        if is_worth_trying and can_prove_all_by_zones(model, small_objects):
+            result = KeyResult(Valid(()), "zones", (meter.elapsed_seconds() - seconds_before) / len(small_checks))
+            for check in small_checks:
+                check.record_result(result)
+            yield small_checks
         return
-    from ..search.batched_register_search import (
-        find_linearizable_registers,  # Imported late because importing numba takes a second.
-    )
-
     steps_left = meter.steps_left()
     op_boundaries = np.arange(0, cumulative_ops[-1] + _OPS_PER_BATCH, _OPS_PER_BATCH)
     batch_boundaries = np.unique(np.searchsorted(cumulative_ops, op_boundaries, "right"))

@@ -1,4 +1,4 @@
-"""Checks many small registers in one search by joining their histories into one (requires numba).
+"""Checks many small registers in one search by joining their histories into one.
 
 The histories are placed one after another in time, as if they all belonged to a single register. This joined history is
 called a batch. The values are renumbered so that no two registers share a value. Each register's part starts with an
@@ -22,9 +22,11 @@ from collections.abc import Sequence
 import numpy as np
 
 from ..budget import BudgetMeter
+from ..fast.unique_value_registers import check_register_with_unique_values
 from ..models.base import Model
 from ..subhistories import SelectedOperations, concatenate_per_key_operations
-from . import compiled_depth_first, info_ops
+from ..transactions.jit import override_min_input_size_for_jit
+from . import info_ops
 from .problem import NEVER, NO_LIMIT
 from .problem_arrays import (
     NONE,
@@ -58,6 +60,8 @@ def find_linearizable_registers(
     False means undecided, not invalid. Returns None if the model cannot describe every operation as a plain read, write
     or cas. Raises `OutOfBudgetError` if the budget runs out.
     """
+    from . import compiled_depth_first  # Importing numba takes a second.
+
     is_valid = np.zeros(len(objects), np.bool_)
     concatenation = _build_batch(model, objects)
     if concatenation is None:
@@ -88,6 +92,18 @@ def find_linearizable_registers(
         batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
         restarts += 1
     return is_valid.tolist()
+
+
+def can_prove_all_by_zones(model: Model, objects: Sequence[SelectedOperations]) -> bool:
+    """Returns whether the algorithm for unique values proves all registers valid. Needs no numba."""
+    concatenation = _build_batch(model, objects)
+    if concatenation is None:
+        return False
+    with override_min_input_size_for_jit(NO_LIMIT):
+        resolved = info_ops.resolve_indeterminate_operations(concatenation[0])
+        if isinstance(resolved, Refuted):
+            return False
+        return isinstance(check_register_with_unique_values(resolved), OrderFound)
 
 
 def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:

@@ -105,3 +105,20 @@ def test_only_the_invalid_object_is_checked_individually(individual_checks: list
     verdict = check(builder.finish(), MODEL, workers=1)
     checked_keys = {op.key for operations in individual_checks for op in operations}
     assert (verdict.verdict, verdict.key, checked_keys) == ("invalid", last_read.key, {last_read.key})
+
+
+def test_batch_without_numba_gives_the_verdicts_of_single_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    proofs = []
+
+    def record_proof(*arguments: Any) -> bool:
+        proofs.append(batched_register_search.can_prove_all_by_zones(*arguments))
+        return proofs[-1]
+
+    for seed in seeds(100):
+        history = generate_many_keys(Random(seed), 0.005)
+        verdicts = []
+        for prove in (record_proof, lambda *_: False):
+            monkeypatch.setattr(batches, "can_prove_all_by_zones", prove)
+            verdicts.append([row["verdict"] for row in check(history, MODEL, workers=1).per_key])
+        assert verdicts[0] == verdicts[1], seed
+    assert set(proofs) == {False, True}
