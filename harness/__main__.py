@@ -13,6 +13,8 @@ import os
 import re
 import sys
 import time
+from contextlib import ExitStack
+from types import ModuleType
 from typing import Annotated, Any, NamedTuple, NoReturn
 
 import typer
@@ -99,6 +101,7 @@ EXIT_USAGE = 2
 EXIT_INTERRUPTED = 3
 EXIT_INFRASTRUCTURE = 4
 TYPER_INTERRUPTED_STATUS = 130
+BLAS_THREADS_VARIABLE = "OPENBLAS_NUM_THREADS"
 
 
 class EscapingFormatter(logging.Formatter):
@@ -241,10 +244,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
             continue  # Only `splitbrain --help` lists the other commands.
         help_text, function, settings = command.summary, _placeholder_for_unloaded_command, None
         if name == requested:
-            with pause_cycle_collector():
-                module = importlib.import_module(f"splitbrain.harness.commands.{command.module_name}")
-                if not gc.get_freeze_count():
-                    gc.freeze()  # Otherwise each full collection searches all modules, and stalls a run's clients.
+            module = _import_command(command.module_name)
             help_text, function = _reflow_help_text(module.HELP), getattr(module, command.function_name)
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(
@@ -252,6 +252,18 @@ def build_app(arguments: list[str]) -> typer.Typer:
         )
         register(function)
     return app
+
+
+def _import_command(module_name: str) -> ModuleType:
+    with pause_cycle_collector(), ExitStack() as cleanup:
+        if BLAS_THREADS_VARIABLE not in os.environ:
+            # Otherwise NumPy starts an idle thread for each core, which spins. Nodes must not inherit the variable.
+            os.environ[BLAS_THREADS_VARIABLE] = "1"
+            cleanup.callback(os.environ.pop, BLAS_THREADS_VARIABLE)
+        module = importlib.import_module(f"splitbrain.harness.commands.{module_name}")
+        if not gc.get_freeze_count():
+            gc.freeze()  # Otherwise each full collection searches all modules, and stalls a run's clients.
+    return module
 
 
 def _placeholder_for_unloaded_command() -> None:

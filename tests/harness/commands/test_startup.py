@@ -104,3 +104,12 @@ def test_verdict_has_colours_only_where_they_are_wanted(is_terminal, variables, 
     verdict, text = capsys.readouterr().out.split("  ", 1)
     assert ("\x1b[31m" in verdict) == has_colours
     assert text == "[b]\\x1b[2J\n    C:\\\n"
+
+
+def test_command_starts_no_blas_threads_and_leaves_the_environment_as_it_was(monkeypatch):
+    monkeypatch.delenv("OPENBLAS_NUM_THREADS")
+    code = (
+        "import os; from splitbrain.harness.__main__ import build_app; build_app(['check']); import numpy;"
+        "print(len(os.listdir('/proc/self/task')), os.environ.get('OPENBLAS_NUM_THREADS'))"
+    )
+    assert subprocess.check_output([sys.executable, "-P", "-c", code], text=True) == "1 None\n"
