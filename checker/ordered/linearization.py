@@ -7,6 +7,7 @@ revisions, alternatives and quotas. So `order_search.py` comes first, and hands 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from operator import attrgetter
 
 from ..algorithms import check_object_linearizability
@@ -17,20 +18,22 @@ from ..models.base import Model
 from ..verdict import INVALID, UNKNOWN, VALID, Invalid, Valid
 from .access import Access
 from .order_search import OrderSearch
+from .quota_search import QuotaSearch
 
 MAX_SEARCH_STEPS = 200_000
 _GUESSES_PER_ACCESS = 40
 _STEPS_BETWEEN_CHECKS = 1000
+_TURN_STEPS_PER_ACCESS = 3
 
 
 def can_guess_order(accesses: Sequence[Access], initial: int, *, by_revision: bool = False) -> bool:
-    search = OrderSearch(accesses, initial, by_revision=by_revision)
+    search = _Race(accesses, initial, by_revision=by_revision)
     return search.run(_GUESSES_PER_ACCESS * (len(accesses) + 1)) == VALID
 
 
 def check_accesses(accesses: Sequence[Access], initial: int, meter: BudgetMeter, *, by_revision: bool = False) -> str:
     """Returns VALID, INVALID or UNKNOWN."""
-    search = OrderSearch(accesses, initial, by_revision=by_revision)
+    search = _Race(accesses, initial, by_revision=by_revision)
     verdict = search.run(_GUESSES_PER_ACCESS * (len(accesses) + 1))
     if verdict != UNKNOWN:
         return verdict
@@ -41,6 +44,37 @@ def check_accesses(accesses: Sequence[Access], initial: int, meter: BudgetMeter,
         verdict = search.run(_STEPS_BETWEEN_CHECKS)
         meter.add_steps(_STEPS_BETWEEN_CHECKS)
     return verdict
+
+
+class _Race:
+    """Lets two exact searches take turns. Only the steps of `OrderSearch` count.
+
+    That one is faster for most rounds. But after a wrong choice for one key, it retries all orders of the other keys.
+    """
+
+    def __init__(self, accesses: Sequence[Access], initial: int, *, by_revision: bool) -> None:
+        self._accesses = accesses
+        self._initial = initial
+        self._by_revision = by_revision
+        self._order_search = OrderSearch(accesses, initial, by_revision=by_revision)
+        self.is_plain = self._order_search.is_plain
+
+    @cached_property
+    def _quota_search(self) -> QuotaSearch | None:
+        if self._by_revision or not any(access.quota for access in self._accesses):
+            return None
+        search = QuotaSearch(self._accesses, self._initial)
+        return search if search.component_count > 1 else None
+
+    def run(self, steps: int) -> str:
+        verdict = UNKNOWN
+        while verdict == UNKNOWN and steps > 0:
+            turn = min(steps, _TURN_STEPS_PER_ACCESS * (len(self._accesses) + 1))
+            steps -= turn
+            verdict = self._order_search.run(turn)
+            if verdict == UNKNOWN and self._quota_search:
+                verdict = self._quota_search.run(turn)
+        return verdict
 
 
 def _run_general_algorithms(accesses: Sequence[Access], initial: int, meter: BudgetMeter) -> str:

@@ -127,7 +127,7 @@ class OrderSearch:
         written, touched = self._accesses[first].clears, self._accesses[first].clears | self._accesses[first].tested
         while related != previous:
             previous = related
-            for index in _iter_indexes(self._concurrent[first] & todo & ~related):
+            for index in iter_indexes(self._concurrent[first] & todo & ~related):
                 access = self._accesses[index]
                 if access.clears & touched or (not access.quota and access.tested & written):
                     related |= 1 << index
@@ -137,7 +137,7 @@ class OrderSearch:
 
     def _observe(self, index: int, quota: Quota, todo: int, state: int, met: int) -> tuple[int, int]:
         if parts := self._parts.get(self._accesses[index].call.row):  # It reads each key before it deletes it.
-            state &= sum(self._accesses[part].clears for part in _iter_indexes(parts & todo))
+            state &= sum(self._accesses[part].clears for part in iter_indexes(parts & todo))
         shift = self._quota_shifts[index]
         for position, mask in enumerate(quota.masks, shift):
             met |= bool(state & mask) << position
@@ -171,7 +171,7 @@ class OrderSearch:
         self._stack += helpful
 
     def _select_updates(self, updates: int, keys: int) -> int:
-        return sum(1 << index for index in _iter_indexes(updates) if self._accesses[index].clears & keys)
+        return sum(1 << index for index in iter_indexes(updates) if self._accesses[index].clears & keys)
 
     def _is_needed(self, values: int, todo: int) -> bool:
         while values:
@@ -235,7 +235,7 @@ def _index_accesses(ordered: Sequence[Access]) -> tuple[list[int], dict[int, int
     return concurrent, readers
 
 
-def _iter_indexes(mask: int) -> Iterator[int]:
+def iter_indexes(mask: int) -> Iterator[int]:
     while mask:
         index = mask.bit_length() - 1
         mask ^= 1 << index

@@ -135,6 +135,12 @@ def test_search_that_reaches_its_limit_is_undecided(monkeypatch):
     assert check(build_history(*puts, get(90, "a", None)), make_model("ordered")).verdict == "unknown"
 
 
+def test_counts_do_not_multiply_the_orders_of_different_keys(monkeypatch):
+    monkeypatch.setattr(linearization, "MAX_SEARCH_STEPS", 1)
+    events = Simulation(1, BY_KEY, skipped=("value", "transaction")).iter_events(12_500, 10)
+    assert check(History.from_events(events), make_model("ordered")).verdict == "valid"
+
+
 def test_file_needs_no_options(tmp_path):
     events = list(Simulation(store=stores.LagsInGets()).iter_events(150))
     path = tmp_path / "history.jsonl"
