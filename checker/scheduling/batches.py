@@ -43,12 +43,7 @@ def check_small_keys_in_batches(
             small_objects.append(check.operations)
     cumulative_ops = np.cumsum([len(operations) for operations in small_objects])
     if len(small_checks) < 2 or cumulative_ops[-1] < _MIN_TOTAL_OPS:
-        seconds_before = meter.elapsed_seconds()
-        is_worth_trying = len(small_checks) >= _MIN_KEYS_WITHOUT_NUMBA and not meter.is_exhausted()
-        if is_worth_trying and can_prove_all_by_zones(model, small_objects):
-            result = KeyResult(Valid(()), "zones", (meter.elapsed_seconds() - seconds_before) / len(small_checks))
-            for check in small_checks:
-                check.record_result(result)
+        if _prove_without_numba(model, small_checks, small_objects, meter):
             yield small_checks
         return
     steps_left = meter.steps_left()
@@ -75,3 +70,16 @@ def check_small_keys_in_batches(
         for check in valid_checks:
             check.record_result(result)
         yield valid_checks
+
+
+def _prove_without_numba(
+    model: Model, checks: Sequence[KeyCheck], objects: Sequence[SelectedOperations], meter: BudgetMeter
+) -> bool:
+    """Returns whether zones prove all keys valid, and records their results if so."""
+    seconds_before = meter.elapsed_seconds()
+    if len(checks) < _MIN_KEYS_WITHOUT_NUMBA or meter.is_exhausted() or not can_prove_all_by_zones(model, objects):
+        return False
+    result = KeyResult(Valid(()), "zones", (meter.elapsed_seconds() - seconds_before) / len(checks))
+    for check in checks:
+        check.record_result(result)
+    return True
