@@ -244,8 +244,7 @@ class JobDispatcher:
             self._results.apply_marks(self._marks)
         if job.keeps_folder:
             run = f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
-            headline = result.record.reasons[0].partition("\n")[0]
-            self._progress.print_message(f"  {result.record.outcome}: {run}: {headline}")
+            self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.headline}")
 
     def _count_job_result(self, result: JobResult) -> None:
         self._scheduler.record_job_result(result)

@@ -121,8 +121,7 @@ def recover_runs_missing_from_journal(
             record = _find_violation_in_partial_history(path.parent, stored, progress)
         if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
             continue
-        headline = record.reasons[0].partition("\n")[0]
-        progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {headline}")
+        progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.headline}")
         yield JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
 
 

@@ -29,12 +29,13 @@ from splitbrain.harness.diagnosis.findings import (
     INTERRUPTED_MESSAGE,
     FailedCheck,
     Finding,
+    find_primary_violation,
 )
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.text.findings import format_findings_as_lines
+from splitbrain.harness.reports.text.findings import format_finding_for_terminal, format_findings_as_lines
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.text import join_with_and
@@ -90,6 +91,13 @@ class RunResult(msgspec.Struct):
     faults_by_role: FaultsByRole = {}
     omitted_requests: list[str] = []  # the kinds of request that the search left out in this run
     observation: Observation | None = None  # None for simulated runs, and for those of earlier releases
+
+    @property
+    def headline(self) -> str:
+        """The reason for the outcome, short enough for a line of progress."""
+        if violation := find_primary_violation(self.findings):
+            return violation.headline or format_finding_for_terminal(violation)[0]
+        return self.reasons[0].partition("\n")[0]
 
     @property
     def is_interrupted(self) -> bool:

@@ -168,7 +168,7 @@ def compare_builds(
         pair_plan = replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs))
         records = _run_both_builds(pair_plan, spec, pairs, runner)
         for side, record in zip(COMPARISON_SIDES, records, strict=True):
-            progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
+            progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.headline}")
             runs.append((side, compute_run_performance_metrics(record, _make_plan_for_side(plan, side))))
         if any(record.is_interrupted for record in records):
             break
