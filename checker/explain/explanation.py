@@ -132,7 +132,7 @@ def add_explanation_to_verdict(
     try:
         _explain_worst_object(verdict, model, invalid_objects, violations, explain_meter)
     except OutOfBudgetError:
-        verdict.explanation += " The budget was too small to say why."
+        verdict.explanation += " The search for a short explanation reached its limit."
     case = violations[verdict.key].case if verdict.key in violations else None
     if case is not None and verdict.rule in {RULE_BY_ANOMALY[case.anomaly], rules.STALE_VALUE}:
         verdict.fate = describe_case(case, classifier)

@@ -32,7 +32,7 @@ class Ground(Enum):
     FINAL_LAG = Anomaly.STALE, "A final read has the update, but others still show an earlier state."
     LIKE_LAG = (
         Anomaly.STALE,
-        "It was not seen again, but the node served other stale reads, and may have lagged here too.",
+        "The update was not seen again, but the node served other stale reads, and may have lagged here too.",
     )
     BEHIND = Anomaly.STALE, "The node had shown no later update of any key, and some of those were seen afterwards."
     DISPUTED = Anomaly.UNDECIDED, "Two writes were concurrent, and the responses disagree on which came last."
@@ -41,7 +41,7 @@ class Ground(Enum):
     OVERTAKEN = Anomaly.UNDECIDED, "The node kept missing it while it showed later updates, and may have skipped it."
     NEVER_CAUGHT_UP = (
         Anomaly.UNDECIDED,
-        "It was seen again, but the node was not seen to catch up, and may have skipped it.",
+        "The update was seen again, but the node was not seen to catch up, and may have skipped it.",
     )
     NONE = Anomaly.UNDECIDED, "No later response shows whether the store still had it{unobserved}."
 

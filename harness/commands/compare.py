@@ -201,6 +201,8 @@ def _print_comparison(comparison: Comparison) -> None:
     for row in rows:
         table.add_row(*map(escape, row))
     make_stdout_console().print(table)
+    if any(row[-1] for row in rows):
+        print_plain("detectable: the smallest difference that these runs would probably have shown")
     print_verdict(comparison.outcome, comparison.lines[0], comparison.lines[1:])
     if not comparison.same_schedules:
         print_plain("in some pairs the faults differed in timing, target or number, since they adapt to each cluster")

@@ -250,7 +250,7 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
 
     With `brief`, confidence intervals are shown only in the column "B / A".
     """
-    table = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "visible from")]
+    table = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "detectable")]
     for row in comparison.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
         a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
