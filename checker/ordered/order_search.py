@@ -137,7 +137,7 @@ class OrderSearch:
 
     def _observe(self, index: int, quota: Quota, todo: int, state: int, met: int) -> tuple[int, int]:
         if parts := self._parts.get(self._accesses[index].call.row):  # It reads each key before it deletes it.
-            state &= sum(self._accesses[part].clears for part in iter_indexes(parts & todo))
+            state &= ~sum(self._accesses[part].clears for part in iter_indexes(parts & ~todo))
         shift = self._quota_shifts[index]
         for position, mask in enumerate(quota.masks, shift):
             met |= bool(state & mask) << position

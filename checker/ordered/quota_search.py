@@ -41,15 +41,16 @@ class QuotaSearch:
         self._components = _split_into_components(others, self._claims, initial)
         self.component_count = len(self._components)
         self._progress = self._search()
+        self._verdict: str = UNKNOWN
 
     def run(self, steps: int) -> str:
         """Returns VALID or INVALID, or UNKNOWN if it needs more steps. It can then be called again."""
         try:
-            while steps > 0:
+            while steps > 0 and self._verdict == UNKNOWN:
                 steps -= next(self._progress)
         except StopIteration as end:
-            return VALID if end.value else INVALID
-        return UNKNOWN
+            self._verdict = VALID if end.value else INVALID
+        return self._verdict
 
     def _search(self) -> Generator[int, None, bool]:
         if any(claims.bit_count() < least for claims, least in self._quotas):
