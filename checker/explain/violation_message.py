@@ -116,7 +116,7 @@ def _describe_core(model: Model, analysis: FailureAnalysis) -> str:
     """Returns a sentence that lists the operations of the minimal counterexample, as they were recorded."""
     core = analysis.core
     if core is None:
-        return "the budget was too small to find the operations that show it"
+        return "the search for the operations that show it reached its limit"
     count = len(core.operations)
     if count == 1 and not is_builtin_model(model):
         return "this response is impossible whichever of the other operations took effect"

@@ -202,7 +202,7 @@ def _print_comparison(comparison: Comparison) -> None:
         table.add_row(*map(escape, row))
     make_stdout_console().print(table)
     if any(row[-1] for row in rows):
-        print_plain("detectable: the smallest difference that these runs would probably have shown")
+        print_plain("detectable: the smallest difference that four of five such comparisons would show")
     print_verdict(comparison.outcome, comparison.lines[0], comparison.lines[1:])
     if not comparison.same_schedules:
         print_plain("in some pairs the faults differed in timing, target or number, since they adapt to each cluster")

@@ -35,7 +35,7 @@ from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.text.findings import format_finding_for_terminal, format_findings_as_lines
+from splitbrain.harness.reports.text.findings import format_findings_as_lines, name_violation
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.text import join_with_and
@@ -95,9 +95,10 @@ class RunResult(msgspec.Struct):
     @property
     def headline(self) -> str:
         """The reason for the outcome, short enough for a line of progress."""
+        reason = self.reasons[0]
         if violation := find_primary_violation(self.findings):
-            return violation.headline or format_finding_for_terminal(violation)[0]
-        return self.reasons[0].partition("\n")[0]
+            reason = violation.headline or name_violation(violation)
+        return reason.partition("\n")[0]
 
     @property
     def is_interrupted(self) -> bool:

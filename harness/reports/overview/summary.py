@@ -7,9 +7,8 @@ import shlex
 import msgspec
 
 from splitbrain.checker.fate.record import Fate
-from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE, get_anomaly_type
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation, sort_root_causes_first
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.observations import format_time
@@ -19,9 +18,9 @@ from splitbrain.harness.reports.overview.picture import Picture, draw_picture
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.statements import SentStatements, list_sent_statements
 from splitbrain.harness.reports.text.findings import (
-    describe_failure_signature,
     format_finding_as_line,
     format_finding_for_terminal,
+    name_violation,
 )
 from splitbrain.harness.reports.text.operations import ELLIPSIS
 from splitbrain.harness.reports.text.outcome import explain_outcome
@@ -89,7 +88,7 @@ def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> l
         return format_finding_for_terminal(finding)
     if fate and (fate.may_be_skipped or finding.headline in {"", fate.headline}):
         return [finding.headline or fate.headline, *filter(None, [fate.reason])]
-    headline = finding.headline or _name_violation(finding)
+    headline = finding.headline or name_violation(finding)
     if cycle := find_dependency_cycle(run):
         return [headline, *_explain_cycle(run, [reason for _, reason in cycle])]
     sentences = [
@@ -106,23 +105,6 @@ def _explain_cycle(run: RunFiles, reasons: list[str]) -> list[str]:
     return [*lines, f"These transactions have no order that {level} allows."]
 
 
-def _name_violation(finding: Finding) -> str:
-    if finding.check == Check.LOG:
-        return ": ".join(format_finding_for_terminal(finding)[:2])  # The second line has the error.
-    if finding.check == Check.EXIT and finding.part:
-        return f"{format_finding_for_terminal(finding)[0]}: {finding.part}"
-    if finding.check != Check.HISTORY or finding.is_broken_user_invariant or not finding.rule:
-        return format_finding_for_terminal(finding)[0]
-    place = f"workload {finding.subject}"
-    if finding.node:
-        place += f", at {finding.node}"
-    anomaly = get_anomaly_type(finding.rule)
-    if anomaly.phrase and anomaly.shows_name:
-        return f"{anomaly.phrase} ({finding.rule}, {place})"
-    name = compute_finding_signature(finding) if finding.part == REMOVED_TWICE else finding.rule
-    return f"{describe_failure_signature(name)} ({place})"
-
-
 def _shorten_line(line: str) -> str:
     if len(line) <= MAX_LINE_LENGTH:
         return line
@@ -136,7 +118,7 @@ def _list_other_violations(run: RunFiles, primary: Finding) -> list[str]:
         if finding.is_store_failure:
             is_named_by_part = finding.check != Check.HISTORY or finding.is_broken_user_invariant
             by_kind.setdefault((finding.rule or finding.check, finding.part if is_named_by_part else ""), finding)
-    names = [_shorten_line(_name_violation(finding)) for finding in by_kind.values() if finding != primary]
+    names = [_shorten_line(name_violation(finding)) for finding in by_kind.values() if finding != primary]
     if len(names) > MAX_OTHER_VIOLATIONS:
         names[MAX_OTHER_VIOLATIONS - 1 :] = [f"{len(names) - MAX_OTHER_VIOLATIONS + 1} more, in run.json"]
     return names

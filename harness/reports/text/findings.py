@@ -12,9 +12,9 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
-from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding
-from splitbrain.harness.diagnosis.signatures import Signature, parse_signature
+from splitbrain.harness.diagnosis.signatures import Signature, compute_finding_signature, parse_signature
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.outcome import Check, Outcome
@@ -28,9 +28,6 @@ from splitbrain.harness.reports.text.sentences import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.leases.workload import TIMELY_EXPIRY
 from splitbrain.workloads.watch import WATCH_GUARANTEES
-
-# The length above which a line of a verdict is split. It leaves room for a label such as "violation" on a terminal with
-# 120 columns.
 
 EXPECTED_VIOLATION_NOTE = (
     "expected: a disk lied about its syncs, which no protocol of this kind survives; what follows shows that it is seen"
@@ -121,6 +118,23 @@ def format_finding_for_terminal(finding: Finding) -> list[str]:
         first_clause, *other_clauses = split_outside_quotes_and_brackets(summary, CLAUSE_GAP)
         return [_prefix_with_check(finding, first_clause), *other_clauses]
     return split_outside_quotes_and_brackets(first_line, SENTENCE_GAP)
+
+
+def name_violation(finding: Finding) -> str:
+    if finding.check == Check.LOG:
+        return ": ".join(format_finding_for_terminal(finding)[:2])  # The second line has the error.
+    if finding.check == Check.EXIT and finding.part:
+        return f"{format_finding_for_terminal(finding)[0]}: {finding.part}"
+    if finding.check != Check.HISTORY or finding.is_broken_user_invariant or not finding.rule:
+        return format_finding_for_terminal(finding)[0]
+    place = f"workload {finding.subject}"
+    if finding.node:
+        place += f", at {finding.node}"
+    anomaly = get_anomaly_type(finding.rule)
+    if anomaly.phrase and anomaly.shows_name:
+        return f"{anomaly.phrase} ({finding.rule}, {place})"
+    name = compute_finding_signature(finding) if finding.part == REMOVED_TWICE else finding.rule
+    return f"{describe_failure_signature(name)} ({place})"
 
 
 def _is_order_checked(workload: str) -> bool:

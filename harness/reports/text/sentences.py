@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 
-MAX_VERDICT_LINE_LENGTH = 108
+MAX_VERDICT_LINE_LENGTH = 108  # leaves room for a label such as "violation" in 120 columns
 CLAUSE_GAP = r"[:;] "
 SENTENCE_GAP = re.compile(r"(?:(?<=[.!?])|(?<=\.\)))\s+(?=[A-Z\"'(])")
 STARTS_WITH_NODE_OR_KEY = re.compile(r"[a-z]+\d")
