@@ -59,7 +59,8 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
     ],
 )
 def test_bug_has_one_signature(store, skipped, signature, guarantees):
-    history = simulate(store, guarantees, skipped=("transaction", *skipped), timeout_probability=0)
+    """The history has to be so long that the bug also shows in a request without other options."""
+    history = simulate(store, guarantees, operations=4000, skipped=("transaction", *skipped), timeout_probability=0)
     assert list_signatures(history) == {signature}
 
 
