@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from typing import Any, TypeAlias, TypeGuard
+from typing import Any, TypeAlias, TypeGuard, TypeVar
 
 import msgspec
 import numpy as np
@@ -16,6 +16,7 @@ import numpy.typing as npt
 
 Integers: TypeAlias = npt.NDArray[np.int64]
 Flags: TypeAlias = npt.NDArray[np.bool_]
+_Record = TypeVar("_Record")
 
 NONE_CODE = 0
 """The code of None, which stands for a missing argument or result."""
@@ -206,6 +207,12 @@ class ValueTable:
             return _unpack(stored)
         return stored
 
+    def convert(self, code: int, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
+        """Returns the value as the decoder's type, or raises `msgspec.ValidationError`."""
+        if self._storage_forms[code] == _STORED_AS_BYTES:
+            return decoder.decode(self._stored[code])
+        return msgspec.convert(self[code], decoder.type)
+
     def decode_all(self, codes: Sequence[int]) -> list[Any]:
         stored, forms = self._stored, self._storage_forms
         return [stored[code] if forms[code] == _STORED_AS_OBJECT else self[code] for code in codes]
@@ -258,6 +265,8 @@ class ValueTable:
                     code = pair_codes[pair] = len(stored)
                     stored.append(pair)
                     forms.append(_STORED_AS_PAIR)
+            elif kind is dict and (packed := _pack_plain_map(value)):
+                code = self._intern_plain_map(value, packed)
             else:
                 code = self.intern(value)
             result.append(code)

@@ -12,6 +12,9 @@ from ..history import FAIL, OK, ColumnarOperations, History, HistoryError
 from ..history_columns import FAIL_CODE, NEVER, OK_CODE
 from .records import COMPACT, DELETE, GET, PUT, SCAN, TRANSACTION, Call, Condition, Request, Response
 
+_REQUEST_DECODER = msgspec.msgpack.Decoder(Request)
+_RESPONSE_DECODER = msgspec.msgpack.Decoder(Response)
+
 
 def split_into_rounds(history: History) -> dict[Hashable, Sequence[int]]:
     """Returns the rows of each round, by its prefix."""
@@ -30,10 +33,11 @@ def split_into_rounds(history: History) -> dict[Hashable, Sequence[int]]:
 def decode_calls(history: History, rows: Sequence[int]) -> list[Call]:
     """Raises `HistoryError` for a malformed request or response."""
     calls = []
+    convert = history.columns.values.convert if isinstance(history.operations, ColumnarOperations) else _convert
     for row, f, value, result, is_ok, has_failed, invoked, returned in _iter_fields(history, rows):
         try:
-            request = msgspec.convert(value, Request)
-            response = msgspec.convert(result, Response) if is_ok else None
+            request = convert(value, _REQUEST_DECODER)
+            response = convert(result, _RESPONSE_DECODER) if is_ok else None
             problem = _find_problem(f, request, response)
             calls.append(Call(row, f, request, response, has_failed, invoked, returned))
         except msgspec.ValidationError as error:
@@ -44,7 +48,12 @@ def decode_calls(history: History, rows: Sequence[int]) -> list[Call]:
     return calls
 
 
+def _convert(value: Any, decoder: msgspec.msgpack.Decoder[Any]) -> Any:
+    return msgspec.convert(value, decoder.type)
+
+
 def _iter_fields(history: History, rows: Sequence[int]) -> Iterator[tuple[int, str, Any, Any, bool, bool, int, int]]:
+    """If the history has columns, requests and responses are codes of its value table."""
     operations = history.operations
     if not isinstance(operations, ColumnarOperations):
         return (
@@ -56,8 +65,8 @@ def _iter_fields(history: History, rows: Sequence[int]) -> Iterator[tuple[int, s
     return zip(
         selection.tolist(),
         map(columns.names.__getitem__, columns.f[selection].tolist()),
-        map(columns.values.__getitem__, columns.value[selection].tolist()),
-        map(columns.values.__getitem__, columns.result[selection].tolist()),
+        columns.value[selection].tolist(),
+        columns.result[selection].tolist(),
         (types == OK_CODE).tolist(),
         (types == FAIL_CODE).tolist(),
         columns.invoked[selection].tolist(),

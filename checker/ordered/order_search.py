@@ -12,6 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from itertools import accumulate
 from operator import attrgetter, or_
 from typing import TypeAlias
@@ -30,12 +31,13 @@ class OrderSearch:
         self._accesses = sorted(accesses, key=attrgetter("returned"))
         self._concurrent, self._readers = _index_accesses(self._accesses)
         self._schedule = _Schedule(self._accesses) if by_revision else None
-        self._unknown = self._overtakable = skippable = quota_width = 0
+        self._unknown = self._overtakable = self._quotas = skippable = quota_width = 0
         self._alternatives: dict[int, int] = defaultdict(int)  # by row
         self._parts: dict[int, int] = defaultdict(int)  # of range deletes, by row
         self._quota_shifts: dict[int, int] = {}  # by index
         for index, access in enumerate(self._accesses):
             if access.quota:
+                self._quotas |= 1 << index
                 self._quota_shifts[index] = quota_width
                 quota_width += len(access.quota.masks)
             elif access.returned == NEVER:
@@ -47,11 +49,15 @@ class OrderSearch:
                 self._parts[access.call.row] |= 1 << index
                 skippable |= access.is_optional << index
         has_alternatives = any(mask.bit_count() > 1 for mask in self._alternatives.values())
-        self.is_plain = not (by_revision or has_alternatives or skippable or self._overtakable or self._quota_shifts)
+        self.is_plain = not (by_revision or has_alternatives or skippable or self._overtakable or self._quotas)
         """Whether the question is just whether the accesses are linearizable."""
         self._stack: list[_Node] = [((1 << len(accesses)) - 1, initial, _INITIAL_CLOCK, 0, skippable)]
         self._deferred: list[_Node] = []
         self._tried: dict[_Node, list[int]] = {}
+
+    @cached_property
+    def _tested(self) -> list[int]:
+        return [access.tested if access.quota or access.counts else access.forbidden for access in self._accesses]
 
     def run(self, steps: int) -> str:
         """Returns VALID or INVALID, or UNKNOWN if it needs more steps. It can then be called again."""
@@ -114,6 +120,8 @@ class OrderSearch:
         if self._schedule is None and state.bit_count() > 1:
             related = self._find_related(first, todo)
             moves = [index for index in moves if related >> index & 1]
+            if moves == [first]:
+                return moves
         changing = 0
         for index in moves:
             changing |= state & accesses[index].clears & ~accesses[index].sets
@@ -123,24 +131,34 @@ class OrderSearch:
 
     def _find_related(self, first: int, todo: int) -> int:
         """Returns the open accesses that conflict with the first one, directly or through others."""
+        accesses, tested = self._accesses, self._tested
         related, previous = 1 << first, 0
-        written, touched = self._accesses[first].clears, self._accesses[first].clears | self._accesses[first].tested
-        while related != previous:
-            previous = related
-            for index in iter_indexes(self._concurrent[first] & todo & ~related):
-                access = self._accesses[index]
-                if access.clears & touched or (not access.quota and access.tested & written):
+        written = accesses[first].clears
+        touched = written | tested[first]
+        while written + touched != previous:  # Both only grow.
+            previous = written + touched
+            others = self._concurrent[first] & todo & ~(related | self._quotas)
+            while others:
+                index = others.bit_length() - 1
+                others ^= 1 << index
+                clears = accesses[index].clears
+                if clears & touched or tested[index] & written:
                     related |= 1 << index
-                    written |= access.clears
-                    touched |= access.clears | access.tested
+                    written |= clears
+                    touched |= clears | tested[index]
         return related
 
     def _observe(self, index: int, quota: Quota, todo: int, state: int, met: int) -> tuple[int, int]:
-        if parts := self._parts.get(self._accesses[index].call.row):  # It reads each key before it deletes it.
-            state &= ~sum(self._accesses[part].clears for part in iter_indexes(parts & ~todo))
+        state &= self._tested[index]
+        if state and (done := self._parts.get(self._accesses[index].call.row, 0) & ~todo):
+            for part in iter_indexes(done):  # A range delete reads each key before it deletes it.
+                state &= ~self._accesses[part].clears
+        if not state:
+            return todo, met
         shift = self._quota_shifts[index]
         for position, mask in enumerate(quota.masks, shift):
-            met |= bool(state & mask) << position
+            if state & mask:
+                met |= 1 << position
         own = met & ((1 << len(quota.masks)) - 1) << shift
         if own.bit_count() < quota.least:
             return todo, met
@@ -149,7 +167,7 @@ class OrderSearch:
     def _push_moves(self, node: _Node, moves: Sequence[int], first: int, blocking: int) -> None:
         todo, state, clock, met, skippable = node
         urgent = self._accesses[first]
-        wanted = sum(urgent.quota.masks) & ~state if urgent.quota else 0
+        wanted = self._tested[first] & ~state if urgent.quota else 0
         uploads = self._overtakable & todo & self._concurrent[first]
         helpful = []
         for index in moves:
