@@ -193,9 +193,12 @@ def _check_linearizability(workload: str, consistency: str, check: HistoryChecke
     # guarantees, because those do not require an element to reach all nodes.
     if verdict.verdict == "valid" and model.name == "set-full" and consistency != SESSIONS:
         verdict = find_incomplete_final_read(events, check_events) or verdict
-    if verdict.verdict == "valid" and (second_model := WORKLOADS[workload].linearizability_model):
-        return _check_events(events, make_model(second_model), check)
-    return verdict
+    second_model = WORKLOADS[workload].linearizability_model
+    if verdict.verdict == "invalid" or not second_model:
+        return verdict
+    second = _check_events(events, make_model(second_model), check)
+    is_violation = second.verdict == "invalid" and (consistency == LINEARIZABLE or _is_forbidden_at_every_level(second))
+    return second if is_violation or verdict.verdict == "valid" else verdict
 
 
 def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdict:

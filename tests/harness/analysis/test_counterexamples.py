@@ -28,3 +28,11 @@ def test_sufficient_counterexample_is_invalid_alone(workload: str, model: str) -
             alone = [event for event in events if event["i"] in indexes]
             assert check_workload_history(workload, alone, level, check_briefly).verdict == "invalid"
     assert any(claims) or (workload, model) not in GATE_ROWS
+
+
+@pytest.mark.parametrize("model", ["linearizable", "sequential"])
+@pytest.mark.parametrize("elements, expected", [([7], "invalid"), ([], "unknown")])
+def test_invented_element_is_a_violation_even_if_no_add_was_read(model, elements, expected):
+    read = {"process": 0, "workload": "set", "f": "read", "key": "set"}
+    events = [{**read, "i": 0, "type": "invoke", "value": None}, {**read, "i": 1, "type": "ok", "value": elements}]
+    assert check_workload_history("set", events, parse_consistency_model(model), check_briefly).verdict == expected
