@@ -43,8 +43,8 @@ def test_failure_of_tracing_is_infrastructure(
 ) -> None:
     poll = HoldSession.poll
 
-    def poll_and_cause_accident(session: HoldSession) -> HoldProgress:
-        progress = poll(session)
+    def poll_and_cause_accident(session: HoldSession, *arguments) -> HoldProgress:
+        progress = poll(session, *arguments)
         if progress.holds:
             monkeypatch.setattr(HoldSession, "poll", poll)
             (pid,) = session._list_pids()
