@@ -69,8 +69,10 @@ def verify_counterexample(
         verdict.explanation = verdict.explanation.replace(IMPOSSIBLE_ALONE, claim)
         verdict.reason = verdict.reason.replace(IMPOSSIBLE_ALONE, claim)
         support = trials.find_support(core)
-        # Without the wrong response, the support must prove nothing. Otherwise it shows another violation.
-        if support and not (verdict.first_impossible and trials.is_sufficient(support)):
+        # Without the wrong response, the rest must prove nothing. Otherwise the support shows another violation.
+        wrong = _look_up_rows([verdict.first_impossible], core) if verdict.first_impossible else []
+        rest = [op for op in core if op not in wrong] if wrong else []
+        if support and not (verdict.first_impossible and trials.is_sufficient([*rest, *support])):
             rows = [{**op.as_dict(), "taken_as": op.type, SUPPORTING: True} for op in support]
             verdict.core = [*verdict.core[:-1], *rows, verdict.core[-1]]  # The wrong response stays the last one.
             verdict.core_is_sufficient = True

@@ -103,6 +103,10 @@ def test_agrees_with_the_definition_and_counterexamples_are_invalid_alone(model:
     assert min(verdicts["valid"], verdicts["invalid"]) > verdicts.total() / 6
 
 
+def test_counterexample_is_not_supported_by_another_wrong_read() -> None:
+    assert compare_with_definition("kv", 776) == "invalid"
+
+
 WRITES = [make_op("write", 1, 0, 1), make_op("write", 2, 2, 3)]
 FINAL = {"final": True}
 
