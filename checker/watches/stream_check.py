@@ -9,6 +9,7 @@ Each watch is checked on its own. If all of them pass, they also agree with each
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from itertools import pairwise
 
@@ -113,23 +114,26 @@ def _check_order(stream: Stream, delivery: Delivery, highest: Delivery | None) -
 
 def _find_gaps(stream: Stream, delivered: set[KeyChange], log: ChangeLog, meter: BudgetMeter) -> Iterator[WatchAnomaly]:
     """Finds the changes that a watch skipped and never delivered. Reports one anomaly per gap, not per change."""
+    first_revision = stream.deliveries[0].revision + 1 if stream.start is None else stream.start
+    changes = log.list_changes(stream, first_revision, max(delivery.revision for delivery in stream.deliveries) + 1)
+    undelivered = deque(change for change in changes if change not in delivered)
+    if not undelivered:
+        return
     delivered_by_revision = {delivery.revision: delivery.change for delivery in stream.deliveries if delivery.change}
-    next_revision = stream.deliveries[0].revision + 1 if stream.start is None else stream.start
     previous: Delivery | None = None
     for delivery in meter.iter_with_budget(stream.deliveries):
         end_revision = delivery.revision + 1 if delivery.change is None else delivery.revision
-        skipped = [
-            change
-            for change in log.list_changes(stream, next_revision, end_revision)
-            if change not in delivered and not log.may_be_discarded(change, stream, delivery.op)
-        ]
+        skipped = []
+        while undelivered and undelivered[0].revision < end_revision:
+            change = undelivered.popleft()
+            if not log.may_be_discarded(change, stream, delivery.op):
+                skipped.append(change)
         if skipped:
             rival = delivered_by_revision.get(skipped[0].revision)
             if rival is not None and not log.are_of_one_update(rival, skipped[0]):
                 yield log.describe_divergence(stream, delivery.op, rival, skipped[0])
             else:
                 yield _describe_gap(stream, log, skipped, previous, delivery)
-        next_revision = max(next_revision, end_revision)
         previous = delivery
 
 
