@@ -42,8 +42,15 @@ Recheck = Callable[[History, BudgetMeter], str]
 
 
 def verify_counterexample(
-    verdict: Verdict, history: History, model: Model, recheck: Recheck, budget_seconds: float | None = None
+    verdict: Verdict,
+    history: History,
+    model: Model,
+    recheck: Recheck,
+    budget_seconds: float | None = None,
+    *,
+    allows_stale_reads: bool = False,
 ) -> None:
+    """With `allows_stale_reads`, the first read that lacks an update may be legal, and only a later one the proof."""
     # A proof that starts from any state, or that a part of the check has verified, already allows for other requests.
     allows_for_requests = verdict.core_from == "any state" or verdict.core_is_sufficient
     verdict.core_is_sufficient = False
@@ -71,7 +78,7 @@ def verify_counterexample(
         support = trials.find_support(core)
         # Without the wrong response, the rest must prove nothing. Otherwise the support shows another violation.
         wrong = _look_up_rows([verdict.first_impossible], core) if verdict.first_impossible else []
-        rest = [op for op in core if op not in wrong] if wrong else []
+        rest = [op for op in core if op not in wrong] if wrong and not allows_stale_reads else []
         if support and not (verdict.first_impossible and trials.is_sufficient([*rest, *support])):
             rows = [{**op.as_dict(), "taken_as": op.type, SUPPORTING: True} for op in support]
             verdict.core = [*verdict.core[:-1], *rows, verdict.core[-1]]  # The wrong response stays the last one.

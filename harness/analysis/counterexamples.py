@@ -43,4 +43,4 @@ def verify_at_consistency_model(
         verdict.core_is_sufficient = False
         return
     with warn_about_errors(verdict):
-        verify_counterexample(verdict, History.from_events(events), model, recheck)
+        verify_counterexample(verdict, History.from_events(events), model, recheck, allows_stale_reads=True)
