@@ -42,7 +42,12 @@ from splitbrain.harness.adapters.declarations.consistency_levels import (
 )
 from splitbrain.harness.analysis.counterexamples import verify_at_consistency_model
 from splitbrain.harness.analysis.final_state import LATE_UPDATE, check_final_state, find_incomplete_final_read
-from splitbrain.harness.analysis.stale_reads import HistoryChecker, check_session_order, check_stale_results
+from splitbrain.harness.analysis.stale_reads import (
+    TRANSACTION_ANOMALIES_FORBIDDEN_AT_EVERY_LEVEL,
+    HistoryChecker,
+    check_session_order,
+    check_stale_results,
+)
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_cas_on_missing_key, is_read
 from splitbrain.workloads.invariant_checker import check_invariants
@@ -197,7 +202,10 @@ def _check_linearizability(workload: str, consistency: str, check: HistoryChecke
     if verdict.verdict == "invalid" or not second_model:
         return verdict
     second = _check_events(events, make_model(second_model), check)
-    is_violation = second.verdict == "invalid" and (consistency == LINEARIZABLE or _is_forbidden_at_every_level(second))
+    is_always_wrong = (
+        _is_forbidden_at_every_level(second) or second.rule in TRANSACTION_ANOMALIES_FORBIDDEN_AT_EVERY_LEVEL
+    )
+    is_violation = second.verdict == "invalid" and (consistency == LINEARIZABLE or is_always_wrong)
     return second if is_violation or verdict.verdict == "valid" else verdict
 
 

@@ -50,14 +50,6 @@ class LongFork(BuiltInModel):
             snapshot, internal_error = _external_reads(op)
             meter.spend(1 + len(snapshot) * len(snapshot))
             for key, value in snapshot.items():
-                if value is not None and observed_values.setdefault(key, value) != value:
-                    verdict.verdict = UNKNOWN
-                    verdict.reason = (
-                        f"malformed workload: key {format_frozen_value(key)} was read as "
-                        f"{format_frozen_value(observed_values[key])} "
-                        f"and as {format_frozen_value(value)}, so it was written twice"
-                    )
-                    return verdict
                 writer = writers.get((key, value))
                 # Report a read of a value that no operation wrote. Make an exception for a key that has no writes at
                 # all, because the history may be incomplete and lack that key's write.
@@ -67,6 +59,14 @@ class LongFork(BuiltInModel):
                 if writer is not None and writer.type == FAIL:
                     message = f"{_describe_read(op, key, value)}, which process {writer.process} had failed to write"
                     return _mark_invalid(verdict, "G1a", [writer, op], message)
+                if value is not None and observed_values.setdefault(key, value) != value:
+                    verdict.verdict = UNKNOWN
+                    verdict.reason = (
+                        f"malformed workload: key {format_frozen_value(key)} was read as "
+                        f"{format_frozen_value(observed_values[key])} "
+                        f"and as {format_frozen_value(value)}, so it was written twice"
+                    )
+                    return verdict
             if internal_error is not None:
                 message = f"A transaction of process {op.process} {internal_error}: its reads fit no single snapshot"
                 return _mark_invalid(verdict, "internal", [op], message)

@@ -217,6 +217,11 @@ def test_reads_that_see_two_writes_in_opposite_orders_are_a_long_fork() -> None:
     assert (twice.verdict, twice.reason.partition(":")[0]) == ("unknown", "malformed workload")
 
 
+def test_long_fork_blames_the_store_for_a_second_value_that_nobody_wrote() -> None:
+    assert check(concurrent_register_history("wx1", "rx1", "rx7"), make_model("long-fork")).rule == "garbage-read"
+    assert _verdict_of(concurrent_register_history("wx1", "wx7", "rx1", "rx7"), "long-fork") == "unknown"
+
+
 def test_own_writes_are_not_part_of_a_snapshot() -> None:
     """Snapshot isolation allows write skew, in which each transaction misses the other (Sovran et al., SOSP 2011)."""
     assert _verdict_of(concurrent_register_history("wx1 rx1 ry", "wy1 ry1 rx"), "long-fork") == "valid"

@@ -36,3 +36,22 @@ def test_invented_element_is_a_violation_even_if_no_add_was_read(model, elements
     read = {"process": 0, "workload": "set", "f": "read", "key": "set"}
     events = [{**read, "i": 0, "type": "invoke", "value": None}, {**read, "i": 1, "type": "ok", "value": elements}]
     assert check_workload_history("set", events, parse_consistency_model(model), check_briefly).verdict == expected
+
+
+def test_final_read_that_proves_a_loss_supports_the_counterexample():
+    workload = "txn-list-append"
+    events = Clients(AnomalousStore(workload, "lost update", 0), 0).record_history(40)
+    verdict = check_workload_history(workload, events, parse_consistency_model("read committed"), check_briefly)
+    assert verdict.core_is_sufficient
+    assert {row["invoke_index"] for row in verdict.core} & {event["i"] for event in events if event.get("final")}
+
+
+@pytest.mark.parametrize("model", ["linearizable", "sequential"])
+@pytest.mark.parametrize("written_key", ["x", "y"])
+def test_invented_second_value_of_a_long_fork_key_is_a_violation(model, written_key):
+    events = []
+    for f, key, value in ("w", written_key, 1), ("r", "x", 1), ("r", "x", 7):
+        for event_type, shown in ("invoke", value if f == "w" else None), ("ok", value):
+            common = {"process": 0, "workload": "long-fork", "f": "txn", "key": "k"}
+            events.append({**common, "i": len(events), "type": event_type, "value": [[f, key, shown]]})
+    assert check_workload_history("long-fork", events, model, check_briefly).verdict == "invalid"
