@@ -6,6 +6,8 @@ import json
 import shutil
 from pathlib import Path
 
+import pytest
+
 from splitbrain.harness.reports.counterexample import (
     build_counterexample_table_rows,
     describe_faults_and_leader_at_violation,
@@ -137,3 +139,11 @@ def test_long_list_of_possible_states_is_shortened(violation_run: Path, tmp_path
     folder = shutil.copytree(violation_run, tmp_path / "run")
     update_json_file(folder / "checks" / "register.json", possible_states=list(range(28, 54)))
     assert build_counterexample_table_rows(read_run(folder))[-1].states == "28 or 29 or 30 or 31 or … or 53"
+
+
+@pytest.mark.parametrize("expected_value, states", [(51, ""), (50, "51 or 57")])
+def test_states_are_not_held_against_a_cas_that_one_of_them_allows(violation_run, tmp_path, expected_value, states):
+    folder = shutil.copytree(violation_run, tmp_path / "run")
+    cas = {**read_run(folder).invalid_verdict["first_impossible"], "f": "cas", "value": [expected_value, 58]}
+    update_json_file(folder / "checks" / "register.json", first_impossible=cas, possible_states=["51", "57"])
+    assert build_counterexample_table_rows(read_run(folder))[-1].states == states
