@@ -123,7 +123,7 @@ def _write_reason(ground: Ground, absence: Absence, unobserved: str) -> str:
         fork=_FORK_PHRASES.get(first.f, f"A later {first.f} that required the older value was acknowledged"),
         final_reads="The last final reads lack it" if was_in_final_read else "No final read has it",
         unobserved=unobserved and _UNOBSERVED.format(unobserved),
-        relapse=", but none after the last miss, so it may also have been lost" if is_missed_again else "",
+        relapse=", but none after the last wrong one, so it may also have been lost" if is_missed_again else "",
     )
 
 

@@ -122,7 +122,7 @@ def list_or_mark_campaign_failures(
     elif marker.marked:
         print_plain(f"{known_file} has these marks already, and is unchanged")
     elif new_groups:
-        print_lines_with_label("mark them", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
+        print_lines_with_label("mark one", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
 
 
 def find_campaign_folder(results: Path, name: str) -> Path:
@@ -259,7 +259,7 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
         console.print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
         frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
-        print_plain(f"       {frequency}, of {builds}; there since {group.first_seen}")
+        print_plain(f"       {frequency}, of {builds}; first seen {group.first_seen}")
         for line in group.remarks:
             print_plain(f"       {line}")
         for index, line in enumerate(group.cause.splitlines()):

@@ -78,7 +78,7 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
 
 def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
     counts = Counter(group.status for group in groups)
-    parts = [format_count(counts[GroupStatus.NEW], "new failure") if counts[GroupStatus.NEW] else "Nothing new failed"]
+    parts = [format_count(counts[GroupStatus.NEW], "new failure") if counts[GroupStatus.NEW] else "No new failure"]
     if seen_before := sum(group.status == GroupStatus.NEW and group.earlier_campaigns > 0 for group in groups):
         parts[0] += f" ({seen_before} of them seen before, but not marked as known)"
     if counts[GroupStatus.BACK]:

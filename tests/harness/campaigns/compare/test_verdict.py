@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.compare.comparison_result import format_comparison_table
+from splitbrain.harness.campaigns.compare.comparison_result import format_comparison_table, render_comparison_page
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.diagnosis.findings import Finding
@@ -66,6 +66,13 @@ class TestSafety:
         comparison = compare_measured_runs([make_measured_run(*findings_a)], [make_measured_run(*findings_b)])
         assert comparison.outcome == outcome
         assert message in comparison.message
+
+    def test_page_has_a_short_headline_and_one_fact_on_each_line(self) -> None:
+        comparison = compare_measured_runs([make_measured_run()], [make_measured_run(STALE)])
+        page = render_comparison_page(comparison)
+        assert '"headline">only bug:no-dedup had stale-read/follower</p>' in page
+        assert "<li>stale-read/follower in 0 runs of A and 1 of B</li>" in page
+        assert comparison.message in render_comparison_page(replace(comparison, lines=[]))  # of an earlier release
 
     def test_one_violation_among_many_runs_fails_the_comparison(self) -> None:
         comparison = compare_measured_runs(make_runs_failing_at(STALE, (), 5), make_runs_failing_at(STALE, {3}, 5))
