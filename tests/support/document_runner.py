@@ -171,7 +171,7 @@ class PageRunner:
 
     def _apply_edit(self, edit: FileEdit) -> None:
         """Edits the one file in the top folder that contains the old lines. Symbolic links are never edited."""
-        files = [path for path in self.clone.iterdir() if path.is_file() and not path.is_symlink()]
+        files = [path for path in self.clone.glob(edit.name or "*") if path.is_file() and not path.is_symlink()]
         matches = [path for path in files if edit.old in path.read_text(errors="replace")]
         if len(matches) != 1:
             self.problems.append(f"{len(matches)} files have these lines, not one: {edit.old}")

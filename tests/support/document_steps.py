@@ -5,7 +5,7 @@ CONTRIBUTING.md describes the conventions:
 - An `sh` block has one command per line. `# exit N` marks a command whose exit status is not 0.
 - A `text` block directly after an `sh` block has lines of the expected output.
 - A block after a sentence that ends with a file name, as in "Save this as `plan.toml`:", is the content of that file.
-- A `diff` block is an edit to the one file that contains its old lines.
+- A `diff` block is an edit to the one file that contains its old lines, or to the file that such a sentence names.
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ class NewFile:
 class FileEdit:
     old: str
     new: str
+    name: str | None
 
 
 Step = Command | ExpectedOutput | NewFile | FileEdit
@@ -65,7 +66,8 @@ def parse_steps(page_text: str) -> Iterator[Step]:
         elif language == "text" and follows_commands and not prose.strip():
             yield ExpectedOutput(tuple(line for line in content.splitlines() if line.strip(" .")))
         elif language == "diff":
-            yield FileEdit(_side_of_diff(content, "-"), _side_of_diff(content, "+"))
+            file_name = TRAILING_FILE_NAME.search(prose)
+            yield FileEdit(_side_of_diff(content, "-"), _side_of_diff(content, "+"), file_name and file_name[1])
         elif file_name := TRAILING_FILE_NAME.search(prose):
             yield NewFile(file_name[1], content)
         previous_end = block.end()
