@@ -12,8 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.checker.history import freeze
-from splitbrain.checker.models.base import format_frozen_value
+from splitbrain.checker.explain.text_formatting import format_value
 from splitbrain.checker.verdict import SUPPORTING
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
@@ -286,7 +285,7 @@ def _summarize_retries(operation: RecordedOperation) -> str:
 def _format_possible_states(verdict: dict[str, Any]) -> str:
     possible = verdict.get("possible_states") or []
     match verdict.get("first_impossible"):
-        case {"f": "cas", "type": "ok", "value": [expected, _]} if format_frozen_value(freeze(expected)) in possible:
+        case {"f": "cas", "type": "ok", "value": [expected, _]} if format_value(expected) in possible:
             return ""  # The state allows it. What it wrote contradicts another operation.
     names = [_abbreviate_state(str(state)) for state in possible]
     if len(names) > MAX_LISTED_STATES:
