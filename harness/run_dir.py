@@ -15,12 +15,13 @@ import re
 import shutil
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from splitbrain.harness.nodes.shortened_logs import keep_ranges
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode, temporary_path_for, write_atomically
@@ -86,13 +87,16 @@ class RunFolder:
         for data_dir in self.path.glob("nodes/*/data"):
             shutil.rmtree(data_dir, ignore_errors=True)
 
-    def prune_node_files(self, failure_time: Callable[[], float]) -> int:
+    def prune_node_files(
+        self, failure_time: Callable[[], float], error_ranges: Sequence[tuple[Path, int, int]] = ()
+    ) -> int:
         """Shrinks the nodes' files to a total of `MAX_NODE_FILES_BYTES`, and returns the number of bytes removed.
 
         Each node's events.jsonl is always kept. Logs have priority over data files, and small files over large ones.
 
         The callback `failure_time` returns the Unix time at which the run failed, so that the log lines around that
         time can be kept. The callback is slow, so it is called only if the files exceed the limit.
+        The byte ranges in `error_ranges` are kept too.
         """
         nodes_dir = self.path / "nodes"
         paths = [
@@ -111,7 +115,7 @@ class RunFolder:
             # Pruning may fail if another user owns the file. In that case, leave the file as it is.
             with contextlib.suppress(OSError):
                 if not is_data and size > MAX_LOG_BYTES:
-                    new_size = _shorten_log(path, failed_at)
+                    new_size = _shorten_log(path, failed_at, (each[1:] for each in error_ranges if each[0] == path))
                 if new_size > remaining_bytes:
                     path.unlink()
                     new_size = 0
@@ -124,6 +128,12 @@ class RunFolder:
         return sum(removed_bytes.values())
 
 
+def has_node_data(folder: Path) -> bool:
+    """Returns whether a stored run has kept its nodes' data directories whole."""
+    left_out = folder / "nodes" / LEFT_OUT_FILE
+    return any(folder.glob("nodes/*/data")) and not (left_out.exists() and b"/data/" in left_out.read_bytes())
+
+
 def _is_text_log(path: Path) -> bool:
     """Returns whether a file has a log-like name and contains text. This excludes binary write-ahead logs."""
     has_log_name = "log" in path.name.lower() or path.suffix in {".err", ".out", ".txt"}
@@ -133,16 +143,12 @@ def _is_text_log(path: Path) -> bool:
         return b"\0" not in file.read(TEXT_SNIFF_BYTES)
 
 
-def _shorten_log(log: Path, failed_at: float) -> int:
-    """Cuts a log down to its start, its end, and the lines written when the run failed. Returns the new size."""
+def _shorten_log(log: Path, failed_at: float, errors: Iterable[tuple[int, int]]) -> int:
+    """Cuts a log down to its start, its end, its errors, and the time when the run failed. Returns the new size."""
     section_bytes = MAX_LOG_BYTES // 3
     with log.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as text:
-        shortened, copied_until = b"", 0
-        for start in (0, _find_line_near_time(text, failed_at), len(text) - section_bytes):
-            if start > copied_until:
-                shortened += b"\n[%d bytes were left out here]\n" % (start - copied_until)
-            shortened += text[max(start, copied_until) : start + section_bytes]
-            copied_until = max(copied_until, start + section_bytes)
+        starts = (0, _find_line_near_time(text, failed_at), len(text) - section_bytes)
+        shortened = keep_ranges(text, [*errors, *((start, start + section_bytes) for start in starts)])
     log.write_bytes(shortened)
     return len(shortened)
 

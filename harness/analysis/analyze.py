@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 
@@ -102,6 +103,7 @@ class RunAnalysis(msgspec.Struct):
     symptoms: list[Finding] = []  # the violations that `findings` explain
     failures: list[FailedCheck] = []  # of findings and symptoms alike; scenarios record the first one
     excused_crashes: list[ExcusedCrash] = []
+    error_ranges: list[tuple[Path, int, int]] = []  # see `LogCheck`
 
     @property
     def explanation(self) -> str | None:
@@ -134,10 +136,8 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         log.findings += disks.findings
     if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_write_acked_by_minority(log)):
         log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
-    logged_errors, excused_errors = find_logged_errors(
-        log, [*log.findings_of_checks(Check.ASSERTION), *check_for_unexpected_node_exits(log)]
-    )
-    log.findings += logged_errors
+    logs = find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *check_for_unexpected_node_exits(log)])
+    log.findings += logs.findings
 
     criteria = evaluate_pass_criteria(log)
     resources = None
@@ -152,14 +152,26 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list(log.caveats)
     failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
-    excused = _list_excused_crashes([*log.excused_crashes, *excused_errors], findings)
+    excused = _list_excused_crashes([*log.excused_crashes, *logs.excused], findings)
     symptoms: list[Finding] = []
     if outcome == Outcome.VIOLATION:
         facts = collect_run_facts(log, findings)
         findings, symptoms = separate_symptoms(name_damage(findings, facts), facts)
         findings = _add_notes(log, findings)
     return RunAnalysis(
-        outcome, findings, verdicts, criteria, raft, disks, raft_logs, resources, caveats, symptoms, failures, excused
+        outcome,
+        findings,
+        verdicts,
+        criteria,
+        raft,
+        disks,
+        raft_logs,
+        resources,
+        caveats,
+        symptoms,
+        failures,
+        excused,
+        logs.error_ranges,
     )
 
 

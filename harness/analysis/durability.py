@@ -21,6 +21,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.storage.power import POWER, PREPARATION_NS
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
+from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import join_with_and
 
@@ -110,7 +111,10 @@ def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding]) -> l
     # Many runtimes ask for io_uring and do without it, so a refusal alone does not explain an exit.
     exits = [(node, end) for node, ends in log.exits.items() for end in ends if end.excuse is None]
     exits += log.failed_starts.items()
-    if any(node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(end.fields)) for node, end in exits):
+    if any(
+        node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(mask_exit_details(end.fields)))
+        for node, end in exits
+    ):
         notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
     return [Finding(Outcome.INCONCLUSIVE, Check.CONTROL, subject=POWER.name, evidence=note) for note in notes]
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -21,7 +23,7 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
 from splitbrain.harness.nodes.crash_kinds import classify_logged_error
 from splitbrain.harness.nodes.log_patterns import JVM_CRASH_HEADING, REDIS_REPORT
-from splitbrain.harness.nodes.log_scanner import LogError, scan_log
+from splitbrain.harness.nodes.log_scanner import MAX_LINE_BYTES, MAX_REPORT_BYTES, LogError, scan_log
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
@@ -29,6 +31,7 @@ from splitbrain.harness.util.secrets.masking import mask_secrets
 from splitbrain.harness.util.units import SECOND
 
 MAX_FINDINGS = 10
+MAX_KEPT_ERRORS = 100
 # The maximum number of errors to read from one section of a node's log, in case the node floods its log.
 MAX_REPORTS_PER_SPAN = 1000
 
@@ -36,9 +39,15 @@ MAX_REPORTS_PER_SPAN = 1000
 class LoggedError(msgspec.Struct, frozen=True):
     at_ns: int
     node: str
-    file: str
+    file: Path
     error: LogError
     excuse: str | None
+
+
+class LogCheck(NamedTuple):
+    findings: list[Finding]
+    excused: list[ExcusedCrash]
+    error_ranges: list[tuple[Path, int, int]]  # the bytes that show these, which a shortened log must keep
 
 
 def record_node_log_positions(
@@ -69,13 +78,13 @@ def list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:
     return [(node, error) for node in nodes for error in errors[node] if error_signature(error) not in harmless]
 
 
-def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> tuple[list[Finding], list[ExcusedCrash]]:
+def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> LogCheck:
     """Returns one finding for each distinct error in the nodes' logs, and the errors that have an excuse.
 
     An error is skipped if it is already reported as the reason for a node's exit.
     """
     if log.node_logs is None:
-        return [], []
+        return LogCheck([], [], [])
     errors: list[LoggedError] = []
     for node, spans in log.node_logs.spans.items():
         if any(finding.node == node and finding.check == Check.ASSERTION for finding in reported_exits):
@@ -93,7 +102,9 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> tupl
         signature = error_signature(logged.error.message, logged.error.frame)
         occurrences.setdefault((signature, find_rust_error_kind(signature, logged.error.message)), []).append(logged)
     distinct = [same for same in occurrences.values() if not _is_reported(same[0].error, reported_exits)]
-    return [_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]], excused
+    kept = [*(same[0] for same in distinct), *errors][:MAX_KEPT_ERRORS]
+    ranges = [(each.file, each.error.offset - MAX_LINE_BYTES, each.error.offset + MAX_REPORT_BYTES) for each in kept]
+    return LogCheck([_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]], excused, ranges)
 
 
 def _is_reported(error: LogError, exits: Collection[Finding]) -> bool:
@@ -138,7 +149,7 @@ def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpa
                 fails_fast=logs.fails_fast,
                 exposed_to=span.exposed_to,
             )
-            logged = LoggedError(at_ns, node, span.path.name, error, find_excuse(log, crash))
+            logged = LoggedError(at_ns, node, span.path, error, find_excuse(log, crash))
             counts[logged.excuse] += 1
             if counts[logged.excuse] <= MAX_REPORTS_PER_SPAN and not _is_part_of_excused_exit(log, logged):
                 yield logged
@@ -166,7 +177,7 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     if len(occurrences) > 1:
         nodes = ", ".join(sorted({logged.node for logged in occurrences}))
         lines.append(f"logged {len(occurrences):,} times in this run, by {nodes}")
-    lines.append(f"its log: nodes/{first.node}/{first.file}")
+    lines.append(f"its log: nodes/{first.node}/{first.file.name}")
     lines.append(
         f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
     )

@@ -26,7 +26,7 @@ from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
 from splitbrain.harness.analysis.excuses import Crash, find_excuse, find_removed_nodes
 from splitbrain.harness.analysis.exit_signatures import compute_exit_signatures, name_exit
 from splitbrain.harness.analysis.failed_starts import list_failed_starts, may_be_waiting
-from splitbrain.harness.analysis.run_log import CRASH_LOOP_EXITS, NodeExit, RunLog, find_last_crash_fault
+from splitbrain.harness.analysis.run_log import CRASH_LOOP_EXITS, NodeExit, RecordedExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
@@ -42,16 +42,51 @@ from splitbrain.harness.nodes.crash_kinds import (
 )
 from splitbrain.harness.nodes.error_lines import CRASH_LINE
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR
-from splitbrain.harness.nodes.output import summarize_node_output
+from splitbrain.harness.nodes.output import read_exit_details, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
 ADDRESS_IN_USE = "address already in use"
+FAILED_OPENING = "failed-opening"  # the last exit of a node that never came back after a crash in its first start
 
 
-def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
-    """Records that a node's process has exited, and returns its excuse. Without a restart, the test then stops."""
+def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> RecordedExit:
+    """Records that a node's process has exited, and judges that. Without a restart, the test then stops."""
+    recorded = RecordedExit(
+        event, at_ns, len(log.fault_steps), len(log.findings), list(log.refused_starts), log.failover_seconds
+    )
+    log.recorded_exits.append(recorded)
+    recorded.excuse = _judge_exit(log, event, at_ns)
+    return recorded
+
+
+def drop_exit_judgments(log: RunLog) -> RunLog:
+    """Returns a copy of the log without what `judge_recorded_exits` adds."""
+    findings = [finding for finding in log.findings if finding.check not in {Check.ASSERTION, Check.EXIT}]
+    return replace(log, findings=findings, exits={}, excused_crashes=[], failed_starts={})
+
+
+def judge_recorded_exits(log: RunLog) -> None:
+    """Reads the last output of each exit again, and judges the exit by what the log knew at that moment."""
+    for recorded in log.recorded_exits:
+        recorded.event = replace(recorded.event, fields=read_exit_details(recorded.event.fields))
+        past = replace(
+            log,
+            fault_steps=log.fault_steps[: recorded.step_count],
+            findings=[],
+            refused_starts=recorded.refused_starts,
+            failover_seconds=recorded.failover_seconds,
+        )
+        recorded.excuse = _judge_exit(past, recorded.event, recorded.at_ns)
+        log.findings[recorded.finding_count : recorded.finding_count] = past.findings
+
+
+def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
+    """Returns the exit's excuse."""
     fields = event.fields
+    if event.kind == FAILED_OPENING:
+        log.failed_starts[event.node] = NodeExit(at_ns, fields)
+        return None
     last_lines = fields.get("last_lines", [])
     assertion = get_store_specific_checks(log.plan.system).classify_exit(fields.get("code"), last_lines)
     message = quote_exit(fields)

@@ -1,6 +1,7 @@
 """Defines `RunLog`, which records everything that the harness observes during a run, and queries on that log.
 
 The harness fills the log while it runs the test. The later analysis only reads the log.
+`harness/runner/run_log_file.py` stores it, so the names of its fields are a format, and a new field needs a default.
 
 The log owns the schedule of a run in progress. It starts as the scenario's faults, and changes only through the log's
 methods.
@@ -19,8 +20,14 @@ import msgspec
 
 from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
-from splitbrain.harness.analysis.raft.event_logs import EventSource
-from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
+from splitbrain.harness.cluster import (
+    ClusterCapabilities,
+    Fault,
+    FaultProgress,
+    NodeEvent,
+    Trigger,
+    cluster_capabilities,
+)
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
@@ -60,6 +67,23 @@ class NodeExit(msgspec.Struct, frozen=True):
     fields: dict[str, Any]  # `fields` holds the fields of the `process-exited` event.
     name: str = ""  # equal for exits with the same cause
     excuse: str | None = None
+
+
+class RecordedExit(msgspec.Struct):
+    """An exit event, and what the log knew at that moment. Exits are judged at once, since they steer the run."""
+
+    event: NodeEvent
+    at_ns: int
+    step_count: int
+    finding_count: int
+    refused_starts: list[str]
+    failover_seconds: float
+    excuse: str | None = None
+
+    @property
+    def timeline_line(self) -> dict[str, Any]:
+        line = {"t": self.at_ns, "node": self.event.node, "kind": self.event.kind, **self.event.fields}
+        return {**line, "excuse": self.excuse} if self.excuse else line
 
 
 class NodeLogs(msgspec.Struct, frozen=True):
@@ -141,6 +165,7 @@ class RunLog(msgspec.Struct):
     failover_seconds: float = 0.0
     # The nodes that refused to start because their disk was corrupted. Such a refusal is not a violation.
     refused_starts: list[str] = []
+    recorded_exits: list[RecordedExit] = []  # the source of `exits`, `excused_crashes` and `failed_starts`
     exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
     abandoned_nodes: dict[str, int] = {}  # when each was abandoned; see `failed_starts.py`
     expected_signatures: set[str] = set()  # of the store's earlier violations
@@ -176,7 +201,7 @@ class RunLog(msgspec.Struct):
     # maps the id of each such operation to the node that really responded, or to "" if that node is unknown.
     responders: dict[str, str] = {}
     # Each node's log of Raft events. It is empty if Raft's invariants are not checked in this run.
-    node_events: Mapping[str, EventSource] = {}
+    node_events: Mapping[str, Any] = {}  # each an `EventSource`, a union that msgspec does not allow
     node_logs: NodeLogs | None = None
     node_data_dir: Path | None = None  # `node_data_dir` is the folder that contains `<node>/data` for each node.
     # The lines of cluster.jsonl, which include measurements of memory and disk usage. Only the check for leaks needs

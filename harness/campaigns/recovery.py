@@ -13,6 +13,7 @@ from splitbrain.harness.analysis.excused_crashes import (
     ExcusedCrash,
 )
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
+from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.campaigns.jobs import (
@@ -24,19 +25,21 @@ from splitbrain.harness.campaigns.jobs import (
 )
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell, make_job_to_rerun_failing_seed
-from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.recorder import read_json_lines
-from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.observer import observe_run
+from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 
 
@@ -149,8 +152,8 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     progress.print_message(f"{folder.name} was interrupted before it was evaluated: checking its history so far")
     try:
         run = read_run(folder)
-        log = _rebuild_run_log(run, stored.plan)
-    except msgspec.DecodeError as error:
+        log = read_run_log(folder) if (folder / RUN_LOG_FILE).exists() else _rebuild_run_log(run, stored.plan)
+    except (msgspec.DecodeError, UsageError) as error:
         progress.print_message(f"its history is damaged ({error}): running it again")
         return None
     analysis = analyze_run(log)
@@ -161,8 +164,7 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
     observation = None
     if stored.plan.cluster != "sim":
-        settings = run.metadata.get("build", {}).get("settings", {})
-        observation, _ = observe_run(folder, replace(log, interrupted=True), analysis, settings)
+        observation, _ = observe_run(folder, replace(log, interrupted=True), analysis, run.metadata)
     return replace(
         stored,
         observation=observation,
@@ -175,6 +177,7 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
 
 
 def _rebuild_run_log(run: RunFiles, plan: Plan) -> RunLog:
+    """A run that was killed while its cluster ran has only its recordings."""
     folder = run.folder
     history = read_json_lines(folder / "history.jsonl")
     faults: tuple[Fault, ...] = ()
@@ -193,4 +196,7 @@ def _rebuild_run_log(run: RunFiles, plan: Plan) -> RunLog:
         for fault in (*run.faults, *run.unreached_faults)
         for step in fault.phases
     ]
+    for line in run.cluster_events:
+        if line.get("kind") in EXIT_EVENTS and "excuse" not in line:
+            record_node_exit(log, NodeEvent(line["node"], line["kind"], line["t"], line), line["t"])
     return log

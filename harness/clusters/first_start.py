@@ -19,8 +19,9 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.analysis.run_log import NodeExit, RunLog
-from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.analysis.node_exits import FAILED_OPENING, record_node_exit
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import (
     CoverageRecord,
@@ -125,7 +126,7 @@ class FirstStartCrash(FirstStart):
         self._is_armed = False
         self._crash: Crash | None = None
         # The node's last exit. It is set only if every attempt to restart the node after the crash has failed.
-        self._failed_start: NodeExit | None = None
+        self._failed_start: NodeEvent | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
         """Cancels the planned kill if the node is started by a shell script.
@@ -189,7 +190,7 @@ class FirstStartCrash(FirstStart):
         log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
         log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))
         if self._failed_start is not None:
-            log.failed_starts[self._node] = self._failed_start
+            record_node_exit(log, self._failed_start, 0)
             log.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
         elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
             log.add_infrastructure_error(f"before that, {self.describe_crash()}; {FIRST_START_ADVICE}")
@@ -209,7 +210,8 @@ class FirstStartCrash(FirstStart):
             node.mark_down()
         node.forbid_exit(self._fault.id)
         if node.is_down:
-            self._failed_start = NodeExit(0, {"code": node.runtime.exit_status(), **node.output.exit_details()})
+            fields = {"code": node.runtime.exit_status(), **node.output.exit_details()}
+            self._failed_start = NodeEvent(node.name, FAILED_OPENING, 0, fields)
             context.on_unexpected_exit(node)
 
     def _await_trap_or_startup(self, node: ClusterNode, disks: Disks) -> None:

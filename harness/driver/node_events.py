@@ -45,8 +45,7 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
                     f" {at_ns / SECOND:.1f} s, after a leader had claimed term {earlier_term}"
                 )
         case EventKind.PROCESS_EXITED | EventKind.EXITED_IN_FAULT:
-            if excuse := record_node_exit(loop.log, event, at_ns):
-                line["excuse"] = excuse
+            line = record_node_exit(loop.log, event, at_ns).timeline_line
             _abandon_if_hopeless(loop, event.node, at_ns)
         case EventKind.RESIGNED:
             loop.log.resignations.append((at_ns, event.node))

@@ -51,18 +51,18 @@ def decode_json_lines(lines: bytes) -> list[dict[str, Any]]:
     return msgspec.json.Decoder(dict[str, Any]).decode_lines(lines[: lines.rfind(b"\n") + 1])
 
 
-def load_history_into_run_log(folder: RunFolder, log: RunLog) -> None:
+def load_history_into_run_log(folder: Path, log: RunLog) -> None:
     """Prepares a run for analysis: loads its history, and records where the nodes' events and data are stored."""
-    log.history = read_json_lines(folder.path / "history.jsonl")
-    log.responders = {line["op"]: line["node"] for line in read_json_lines(folder.path / RESPONDERS_FILE)}
+    log.history = read_json_lines(folder / "history.jsonl")
+    log.responders = {line["op"]: line["node"] for line in read_json_lines(folder / RESPONDERS_FILE)}
     if should_check_resource_growth(log.plan):
-        log.resource_samples = read_json_lines(folder.path / "cluster.jsonl")
+        log.resource_samples = read_json_lines(folder / "cluster.jsonl")
     try:
-        log.node_events = find_event_files(folder.path / "nodes")
+        log.node_events = find_event_files(folder / "nodes")
     except OSError as error:
         log.add_infrastructure_error(f"the events of the nodes could not be read: {error}")
     if log.capabilities.keeps_node_data:
-        log.node_data_dir = folder.path / "nodes"
+        log.node_data_dir = folder / "nodes"
 
 
 class Recording(Protocol):

@@ -20,6 +20,7 @@ from splitbrain.harness.nodes.log_patterns import (
     WARNING_LEVEL,
     LogPattern,
 )
+from splitbrain.harness.nodes.shortened_logs import iter_kept_parts
 
 # The default error patterns skip log lines longer than this, because such lines probably contain stored data. Patterns
 # that the adapter defines are still matched against the start of these lines.
@@ -56,7 +57,10 @@ def scan_log(path: Path, start: int, end: int, extra_patterns: Sequence[str] = (
         if not file.seek(0, os.SEEK_END):
             return  # The node has truncated its log, and an empty file cannot be mapped.
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-            yield from find_log_errors(content, start, min(end, len(content)), extra_patterns)
+            for part in iter_kept_parts(content):
+                first, last = max(part.start, start - part.shift), min(part.end, end - part.shift)
+                for error in find_log_errors(content, first, max(first, last), extra_patterns):
+                    yield msgspec.structs.replace(error, offset=error.offset + part.shift)
 
 
 def find_log_errors(

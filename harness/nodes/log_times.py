@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from splitbrain.harness.nodes.shortened_logs import iter_kept_parts
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.units import SECOND
 
@@ -25,9 +26,6 @@ from splitbrain.harness.util.units import SECOND
 LOG_TIMES_FILE = "log-times.jsonl"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
-# When `harness/run_dir.py` saves a log that is too long, it cuts out the middle, and inserts a line that matches this
-# pattern.
-TRUNCATION_MARKER = re.compile(rb"\n\[(\d+) bytes were left out here\]\n")
 BINARY_CHECK_BYTES = 4096
 
 MAX_SEARCHED_DATA_FILES = 2_000
@@ -174,13 +172,8 @@ def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
         return
     if b"\0" in content[:BINARY_CHECK_BYTES]:
         return
-    end_offset = 0
-    # A marker in the log says how many bytes were cut out at that place. Splitting at the markers gives a list of the
-    # form [text, byte count, text, ...].
-    for index, part in enumerate(TRUNCATION_MARKER.split(content)):
-        if index % 2:
-            end_offset += int(part)
-            continue
-        for line in part.splitlines(keepends=True):
+    for part in iter_kept_parts(content):
+        end_offset = part.start + part.shift
+        for line in content[part.start : part.end].splitlines(keepends=True):
             end_offset += len(line)
             yield end_offset, line.decode(errors="replace").rstrip("\r\n")

@@ -115,21 +115,12 @@ class NodeOutput:
 
     def exit_details(self, seconds_since_exit: float = 0.0) -> dict[str, Any]:
         """Collects clues to why the node exited: its last output, its first error, and its `ExitCause`."""
-        details: dict[str, Any] = {"last_lines": self.last_lines()[1]}
-        causes = []
-        for name in (STDERR, STDOUT):
-            lines = self._read_tail_of_current_process(name)
-            if report := next(filter(None, map(HANDLER_REPORT.search, lines[-HANDLER_REPORT_LINES:])), None):
-                details.setdefault("handler_report", shorten_for_quoting(report[0]))
-            if "first_error" not in details and (error := find_first_error(lines)) is not None:
-                details["first_error"] = error
-                if frame := find_error_frame(error, lines):
-                    details["error_frame"] = frame
-            cause = find_exit_cause(lines)
-            if cause and (cause.source < Source.LAST_LINE or self._was_written_at_exit(name, seconds_since_exit)):
-                causes.append(cause)
-        details["cause"] = msgspec.to_builtins(min(causes, key=lambda cause: cause.source, default=None))
-        return details
+        output = [
+            {"lines": lines, "is_fresh": self._was_written_at_exit(name, seconds_since_exit)}
+            for name in (STDERR, STDOUT)
+            if (lines := self._read_tail_of_current_process(name))
+        ]
+        return read_exit_details({"output": output})
 
     def has_reported_trap(self) -> bool:
         """Returns whether Go's runtime has ended the current process because of SIGTRAP."""
@@ -158,11 +149,34 @@ class NodeOutput:
             return []
 
 
+def read_exit_details(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the fields of an exit event with what follows from its `output`. Simulated nodes have none."""
+    if "output" not in fields:
+        return dict(fields)
+    details = {key: value for key, value in fields.items() if key not in {*QUOTING_DETAILS, "error_frame"}}
+    details["last_lines"] = next((stream["lines"][-TAIL_LINES:] for stream in fields["output"]), [])
+    causes = []
+    for stream in fields["output"]:
+        lines = stream["lines"]
+        if report := next(filter(None, map(HANDLER_REPORT.search, lines[-HANDLER_REPORT_LINES:])), None):
+            details.setdefault("handler_report", shorten_for_quoting(report[0]))
+        if "first_error" not in details and (error := find_first_error(lines)) is not None:
+            details["first_error"] = error
+            if frame := find_error_frame(error, lines):
+                details["error_frame"] = frame
+        cause = find_exit_cause(lines)
+        if cause and (cause.source < Source.LAST_LINE or stream["is_fresh"]):
+            causes.append(cause)
+    details["cause"] = msgspec.to_builtins(min(causes, key=lambda cause: cause.source, default=None))
+    return details
+
+
 def mask_exit_details(details: Mapping[str, Any]) -> dict[str, Any]:
     """`exit_details` keeps secrets, since exits are judged by it. This returns a copy to show or store."""
     return {
         key: mask_secrets_in_data(_strip_colours(value)) if key in QUOTING_DETAILS else value
         for key, value in details.items()
+        if key != "output"
     }
 
 

@@ -239,9 +239,17 @@ def read_run(folder: Path) -> RunFiles:
     msgspec.json.decode(content, type=_MetadataSchema)
     metadata = msgspec.json.decode(content, type=dict[str, Any])
     warnings: list[str] = []
+    run = assemble_run(folder, metadata, _read_check_results(folder / "checks", warnings))
+    run.warnings += warnings
+    return run
+
+
+def assemble_run(folder: Path, metadata: dict[str, Any], check_results: dict[str, dict[str, Any]]) -> RunFiles:
+    """Reads only the recordings: the history, the faults and the timeline."""
+    warnings: list[str] = []
     events = _read_jsonl_with_warnings(folder / "history.jsonl", RecordedEvent, warnings)
     _correct_responders(events, _read_jsonl_with_warnings(folder / RESPONDERS_FILE, Responder, warnings))
-    checks = _read_verdicts(folder / "checks", warnings)
+    checks = [_complete_verdict(name, result) for name, result in sorted(check_results.items())]
     faults = _group_phases_by_fault(_read_jsonl_with_warnings(folder / "faults.jsonl", dict[str, Any], warnings))
     cluster_events = _read_jsonl_with_warnings(folder / "cluster.jsonl", dict[str, Any], warnings)
     property_checks = [check for check in checks if check["workload"] == RAFT_PROPERTIES_CHECK]
@@ -357,22 +365,25 @@ def _read_jsonl_with_warnings(path: Path, record_type: type[T], warnings: list[s
     return records
 
 
-def _read_verdicts(checks_folder: Path, warnings: list[str]) -> list[dict[str, Any]]:
-    verdicts = []
+def _read_check_results(checks_folder: Path, warnings: list[str]) -> dict[str, dict[str, Any]]:
+    results = {}
     for path in sorted(checks_folder.glob("*.json")):
         try:
-            verdict = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
+            results[path.stem] = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
         except JSON_DECODE_ERRORS:
             warnings.append(f"checks/{path.name} is incomplete, and was skipped")
-            continue
-        # Reports show which key a violation is about. Some verdicts name no key, such as one about a wrong total in the
-        # bank workload. In that case, use the key of the first operation that could not be linearized. Transactions are
-        # skipped, because they may have several keys.
-        first_impossible = verdict.get("first_impossible") or {}
-        if verdict.get("key") is None and first_impossible.get("f") != "txn":
-            verdict["key"] = first_impossible.get("key")
-        verdicts.append({"workload": path.stem, **verdict})
-    return verdicts
+    return results
+
+
+def _complete_verdict(name: str, result: dict[str, Any]) -> dict[str, Any]:
+    # Reports show which key a violation is about. Some verdicts name no key, such as one about a wrong total in the
+    # bank workload. In that case, use the key of the first operation that could not be linearized. Transactions are
+    # skipped, because they may have several keys.
+    verdict: dict[str, Any] = {"workload": name, **result}
+    first_impossible = verdict.get("first_impossible") or {}
+    if verdict.get("key") is None and first_impossible.get("f") != "txn":
+        verdict["key"] = first_impossible.get("key")
+    return verdict
 
 
 def _pair_invocations_with_completions(events: Iterable[RecordedEvent]) -> list[RecordedOperation]:

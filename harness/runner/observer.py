@@ -8,8 +8,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
@@ -24,8 +22,8 @@ from splitbrain.harness.diagnosis.signatures import compute_finding_signature, c
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS, FaultStep
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
-from splitbrain.harness.reports.run_loader import RunFiles, read_run
-from splitbrain.harness.runner.result_files import list_violation_timeline_lines
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.runner.analyzed_run import join_analysis
 from splitbrain.harness.search.fault_conditions import list_step_conditions
 from splitbrain.harness.search.request_coverage import list_sent_requests
 from splitbrain.harness.search.run_record import SuspectFault
@@ -37,13 +35,13 @@ MAX_SUSPECT_STEPS = 3
 
 
 def observe_run(
-    folder: Path, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]
+    folder: Path, log: RunLog, analysis: RunAnalysis, metadata: Mapping[str, Any]
 ) -> tuple[Observation | None, SuspectFault | None]:
-    """`settings` are all of the adapter's, with their secrets hidden."""
+    """`metadata` is the run's `RunMetadata`."""
     if log.capabilities.is_deterministic:
         return None, None
     try:
-        observer = _Observer(folder, log, analysis, settings)
+        observer = _Observer(folder, log, analysis, metadata)
         return observer.observe(), observer.find_suspect_fault()
     except Exception:  # The run's results have not been written yet, and this must not cost a violation.
         logger.exception("the conditions of the run could not be read")
@@ -51,24 +49,20 @@ def observe_run(
 
 
 class _Observer:
-    def __init__(self, folder: Path, log: RunLog, analysis: RunAnalysis, settings: Mapping[str, Any]) -> None:
+    def __init__(self, folder: Path, log: RunLog, analysis: RunAnalysis, metadata: Mapping[str, Any]) -> None:
         self._folder = folder
         self._log = log
         self._analysis = analysis
-        self._settings = settings
+        self._metadata = metadata
+        self._settings = metadata.get("build", {}).get("settings", {})
         self._violations = [each for each in sort_root_causes_first(analysis.findings) if each.is_store_failure]
         self._steps = list_logged_steps(log)
         self._requests = list_sent_requests(log.history)
 
     @cached_property
     def _run(self) -> RunFiles:
-        """Only a violation needs the files. The results include what is observed here, so they are not written yet."""
-        log, analysis = self._log, self._analysis
-        run = read_run(self._folder)
-        run.metadata.update(outcome=analysis.outcome, findings=msgspec.to_builtins(self._violations))
-        run.checks = [{"workload": workload, **verdict.as_dict()} for workload, verdict in analysis.verdicts.items()]
-        run.cluster_events += list_violation_timeline_lines(log, analysis)
-        return run
+        """Only a violation needs the recordings."""
+        return join_analysis(self._folder, self._metadata, self._log, self._analysis)
 
     def observe(self) -> Observation:
         log, analysis = self._log, self._analysis

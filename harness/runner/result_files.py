@@ -85,12 +85,12 @@ def write_results(
     if result.outcome == Outcome.PASS:
         folder.delete_node_data()
     if not with_report:
-        _prune_node_files(folder, progress)
+        _prune_node_files(folder, analysis, progress)
         return result
     try:
         if result.outcome == Outcome.VIOLATION and log.capabilities.is_deterministic:
             _write_message_trace(scenario, folder, progress)
-        _write_tables_and_reports(folder, run_json, result.outcome, progress)
+        _write_tables_and_reports(folder, run_json, analysis, progress)
     except KeyboardInterrupt:
         progress.print_message(f"interrupted before the report was written; to write it, run {_report_command(folder)}")
         _mark_result_interrupted(result)
@@ -119,8 +119,17 @@ def _write_check_files(
     folder: RunFolder, log: RunLog, analysis: RunAnalysis, properties: list[ConsensusProperty]
 ) -> None:
     """Writes the result of each check into checks/, and adds the violations to the timeline."""
-    for workload, verdict in analysis.verdicts.items():
-        folder.write_json(f"checks/{workload}.json", {"workload": workload, **verdict.as_dict()})
+    for name, result in list_check_results(analysis).items():
+        folder.write_json(f"checks/{name}.json", result)
+    folder.write_json(PROPERTIES_FILE, {"promises": properties})
+    for line in list_violation_timeline_lines(log, analysis):
+        folder.append_json_line("cluster.jsonl", line)
+    if analysis.disks is not None:
+        write_log_dump(folder.path, analysis.logs)
+
+
+def list_check_results(analysis: RunAnalysis) -> dict[str, object]:
+    """Returns the result of each check, by the name of its file in checks/."""
     broken_invariants = analysis.findings_of_checks(Check.INVARIANT)
     raft = msgspec.structs.replace(
         analysis.raft,
@@ -128,15 +137,9 @@ def _write_check_files(
         disks=len(analysis.disks.readable_nodes) if analysis.disks else 0,
         messages=[f"{finding.rule}: {finding.evidence}" for finding in broken_invariants],
     )
-    folder.write_json("checks/invariants.json", raft)
-    folder.write_json(PROPERTIES_FILE, {"promises": properties})
-    for line in list_violation_timeline_lines(log, analysis):
-        folder.append_json_line("cluster.jsonl", line)
-    if analysis.disks is not None:
-        folder.write_json("checks/disks.json", analysis.disks)
-        write_log_dump(folder.path, analysis.logs)
-    if analysis.resources is not None:
-        folder.write_json("checks/resources.json", analysis.resources)
+    histories = {name: {"workload": name, **verdict.as_dict()} for name, verdict in analysis.verdicts.items()}
+    others = {"invariants": raft, "disks": analysis.disks, "resources": analysis.resources}
+    return {**histories, **{name: result for name, result in others.items() if result is not None}}
 
 
 def list_violation_timeline_lines(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
@@ -195,15 +198,16 @@ def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: Progre
 
 
 def _write_tables_and_reports(
-    folder: RunFolder, run_json: dict[str, Any], outcome: Outcome, progress: ProgressReporter
+    folder: RunFolder, run_json: dict[str, Any], analysis: RunAnalysis, progress: ProgressReporter
 ) -> None:
+    outcome = analysis.outcome
     progress.print_message(f"the outcome is {outcome}; writing tables and report")
     message = f"the report could not be written; try again: {_report_command(folder)}"
     with _log_and_ignore_errors(f"the report of {folder.path}", progress, message):
         write_csv_and_parquet_tables(folder.path)
         if message_statistics := merge_network_message_logs(folder.path):
             progress.print_message(message_statistics)
-        _prune_node_files(folder, progress)
+        _prune_node_files(folder, analysis, progress)
         if outcome == Outcome.VIOLATION:
             write_counterexample(folder.path)
             message = "the page that plays the run step by step could not be written"
@@ -229,10 +233,10 @@ def _log_and_ignore_errors(output_name: str, progress: ProgressReporter, user_me
         progress.print_message(user_message)
 
 
-def _prune_node_files(folder: RunFolder, progress: ProgressReporter) -> None:
+def _prune_node_files(folder: RunFolder, analysis: RunAnalysis, progress: ProgressReporter) -> None:
     """Shrinks the nodes' files if they are too large. A failure to do so does not affect the outcome."""
     try:
-        removed_bytes = folder.prune_node_files(lambda: _unix_time_of_failure(folder.path))
+        removed_bytes = folder.prune_node_files(lambda: _unix_time_of_failure(folder.path), analysis.error_ranges)
     except OSError as error:
         progress.print_message(f"the nodes' files could not be pruned: {error}")
         return

@@ -1,4 +1,4 @@
-"""Masks the secrets that a finished analysis quotes from the nodes' output."""
+"""Masks the secrets that a run's log and its analysis quote from the nodes' output."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.run_log import RecordedExit, RunLog
 from splitbrain.harness.diagnosis.findings import CHECKS_WITH_MULTILINE_EVIDENCE, Finding
+from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.util.secrets.masking import mask_secrets
+from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
 
 
 def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> None:
@@ -23,6 +25,20 @@ def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> No
         analysis.caveats.append(
             f"a secret was overwritten after the analysis, so checksums may fail in {', '.join(masked_data_files)}"
         )
+
+
+def mask_run_log(log: RunLog) -> RunLog:
+    """Returns a copy to store."""
+    node_logs = log.node_logs and replace(log.node_logs, last_errors=mask_secrets_in_data(log.node_logs.last_errors))
+    exits = list(map(_mask_exit, log.recorded_exits))
+    return replace(log, findings=list(map(_mask_finding, log.findings)), recorded_exits=exits, node_logs=node_logs)
+
+
+def _mask_exit(recorded: RecordedExit) -> RecordedExit:
+    fields = mask_exit_details(recorded.event.fields)
+    if "output" in recorded.event.fields:
+        fields["output"] = mask_secrets_in_data(recorded.event.fields["output"])
+    return replace(recorded, event=replace(recorded.event, fields=fields))
 
 
 def _mask_finding(finding: Finding) -> Finding:

@@ -46,6 +46,7 @@ from splitbrain.harness.runner.revision_simulator import (
     needs_subprocess_for_git_revision,
     run_plan_with_git_revision,
 )
+from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, write_run_log
 from splitbrain.harness.runner.run_metadata import collect_run_metadata, fingerprint_tested_store
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.search import history_file
@@ -59,6 +60,7 @@ from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.workloads.request_kinds import select_request_kinds
 
@@ -201,8 +203,9 @@ def run_scenario(
         if has_adapter_passed_check:
             crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
         folder.write_json("run.json", {**metadata, "phase": "ran"})
+        _store_run_log(folder, log)
 
-        load_history_into_run_log(folder, log)
+        load_history_into_run_log(folder.path, log)
         analysis = analyze_run(log, progress.print_message)
     mask_analysis(analysis, masked_data_files)
     if analysis.findings_of_checks(Check.INTERRUPTED):
@@ -210,7 +213,7 @@ def run_scenario(
         # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
         log.interrupted = True
 
-    observation, suspect = observe_run(folder.path, log, analysis, adapter.metadata.get("settings", {}))
+    observation, suspect = observe_run(folder.path, log, analysis, metadata)
     coverage = None
     if search_history is not None and (log.fault_steps or log.completions):
         record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
@@ -223,6 +226,16 @@ def run_scenario(
     return write_results(
         scenario, folder, metadata, log, analysis, progress, observation, with_report=report, coverage=coverage
     )
+
+
+def _store_run_log(folder: RunFolder, log: RunLog) -> None:
+    try:
+        with defer_interrupts():
+            write_run_log(folder.path, log)
+    except KeyboardInterrupt:
+        log.interrupted = True
+    except Exception as error:  # noqa: BLE001 - this must not cost the verdict
+        log.caveats.append(f"the run cannot be analyzed again, since {RUN_LOG_FILE} could not be written: {error}")
 
 
 def _create_run_log(

@@ -38,6 +38,10 @@ def mask_secrets(text: str) -> str:
     return _overwrite(text, list_known_secrets(), "*")
 
 
+def mask_strong_secrets(text: str) -> str:
+    return _overwrite(text, _drop_weak_secrets(list_known_secrets()), "*")
+
+
 def mask_secrets_for_signature(text: str) -> str:
     """Overwrites secrets with digits, which a signature ignores.
 

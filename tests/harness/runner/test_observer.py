@@ -1,6 +1,5 @@
 """Tests what the search is told about a finished run."""
 
-import json
 from unittest.mock import Mock
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.raft.invariants import check_raft_events
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
@@ -41,18 +41,18 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
     kills = [("kill", "kill", {"nodes": ["n1"]}, start, start + 0.5) for start in (first_kill_seconds, 28.0)]
     write_black_box_run(tmp_path, LOST_TRANSACTION, faults=kills, model="list-append", key="txn")
     (tmp_path / "checks" / "mine.json").unlink()
-    (tmp_path / "run.json").write_text(json.dumps({"plan": {"nodes": 3}}))
+    (tmp_path / "run.json").unlink()
     history = History.from_events(read_jsonl(tmp_path / "history.jsonl"))
     verdicts = {"mine": check(history, make_model("list-append"), Budget(seconds=60))}
     findings = [Finding(Outcome.VIOLATION, Check.HISTORY, subject="mine")]
     log = make_log(tmp_path)
-    analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], Mock(first_election=None))
-    _, suspect = observe_run(tmp_path, log, analysis, {})
+    analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], check_raft_events({}))
+    _, suspect = observe_run(tmp_path, log, analysis, {"plan": {"nodes": 3}})
     assert (suspect and suspect.fault.id) == expected
 
 
 def test_error_while_choosing_the_suspect_does_not_end_the_run(tmp_path, monkeypatch):
-    monkeypatch.setattr("splitbrain.harness.runner.observer.read_run", Mock(side_effect=ValueError))
+    monkeypatch.setattr("splitbrain.harness.runner.observer.join_analysis", Mock(side_effect=ValueError))
     analysis = RunAnalysis(Outcome.VIOLATION, [Finding(Outcome.VIOLATION, Check.LOG, "oops")], {}, [], Mock())
     assert observe_run(tmp_path, create_empty_run_log(Plan(), ()), analysis, {}) == (None, None)
 
@@ -61,7 +61,7 @@ def test_a_sighting_has_only_the_conditions_that_came_before_it(tmp_path):
     faults = [("kill", "kill", {"nodes": ["n1"]}, 2.0, 2.5), ("power", "power", {"nodes": ["n1"]}, 9.0, 9.5)]
     write_black_box_run(tmp_path, LOST_TRANSACTION, faults=faults, model="list-append", key="txn")
     findings = [Finding(Outcome.VIOLATION, Check.LOG, "oops", at_ns=seconds * 10**9) for seconds in (12, 6)]
-    analysis = RunAnalysis(Outcome.VIOLATION, findings, {}, [], Mock(first_election=None))
-    observation, _ = observe_run(tmp_path, make_log(tmp_path), analysis, {"sync": False})
+    analysis = RunAnalysis(Outcome.VIOLATION, findings, {}, [], check_raft_events({}))
+    observation, _ = observe_run(tmp_path, make_log(tmp_path), analysis, {"build": {"settings": {"sync": False}}})
     assert observation.conditions.describe() == "sync=false and a power cut"
     assert [each.failure.conditions.describe() for each in observation.sightings] == ["sync=false and a kill"]

@@ -1,0 +1,87 @@
+"""Analyzes a stored run again, and compares the result with its stored verdict. It writes nothing."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.excused_crashes import describe_excused_crashes
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.config.plan import register_user_workloads
+from splitbrain.harness.config.plan_resolution import resolve_plan
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.nodes.output import STDERR, STDOUT
+from splitbrain.harness.reports.causes.story import tell_story
+from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.text.findings import format_finding_for_terminal
+from splitbrain.harness.run_dir import LEFT_OUT_FILE
+from splitbrain.harness.runner.analyzed_run import join_analysis
+from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.secrets.references import list_needed_variables
+from splitbrain.workloads.catalog import WORKLOADS
+
+
+class Reanalysis(msgspec.Struct, frozen=True):
+    stored: RunFiles
+    current: RunFiles
+    gaps: list[str]  # what the first analysis saw, and this one could not
+
+    def list_differences(self) -> list[str]:
+        """Returns the lines of a unified diff."""
+        before, after = outline_verdict(self.stored), outline_verdict(self.current)
+        return list(difflib.unified_diff(before, after, "stored", "now", lineterm=""))
+
+
+def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _: None) -> Reanalysis:
+    """Raises `UsageError` if the folder lacks what the analysis needs."""
+    if not (folder / RUN_LOG_FILE).exists():
+        raise UsageError(
+            f"{folder.name} has no {RUN_LOG_FILE}, so it cannot be analyzed again. It may be from release 1.1 or"
+            f" earlier, an imported history, or a run that was killed. `{PROGRAM} check` checks its history alone"
+        )
+    stored, log = read_run(folder), read_run_log(folder)
+    if len(log.history) < 2 * len(log.completions):
+        raise UsageError(f"the history of {folder.name} was deleted or cut short, so it cannot be analyzed again")
+    register_user_workloads(log.plan)
+    if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
+        resolve_plan(log.plan)
+    current = join_analysis(folder, stored.metadata, log, analyze_run(log, print_message))
+    return Reanalysis(stored, current, list(_list_gaps(folder, log)))
+
+
+def outline_verdict(run: RunFiles) -> list[str]:
+    """Returns the outcome, the findings with their signatures, and the story, as lines for a diff."""
+    lines = [f"outcome: {run.metadata.get('outcome', 'none')}"]
+    for finding in run.findings:
+        lines += _outline_finding(finding)
+    symptoms = (f"symptom: {compute_finding_signature(each)}, of {each.explained_by}" for each in run.symptoms)
+    lines += dict.fromkeys(symptoms)
+    lines += (f"excused: {line}" for line in describe_excused_crashes(run.excused_crashes))
+    lines += (f"caveat: {line}" for line in run.metadata.get("caveats", ()))
+    if story := tell_story(run):
+        lines += (f"story: {line}" for line in story.lines)
+        lines += (f"log of {quote.node}: {quote.text}" for quote in story.quotes)
+    return lines
+
+
+def _outline_finding(finding: Finding) -> list[str]:
+    name = compute_finding_signature(finding) if finding.is_store_failure else finding.check
+    details = "\n".join(format_finding_for_terminal(finding)).splitlines()
+    return [f"{finding.outcome}: {name}", *(f"    {line}" for line in details)]
+
+
+def _list_gaps(folder: Path, log: RunLog) -> Iterator[str]:
+    if log.node_data_dir is None and (folder / "checks/disks.json").exists():
+        yield "the nodes' disks were not compared again, since the run has not kept them"
+    left_out = folder / "nodes" / LEFT_OUT_FILE
+    if left_out.exists() and any(name in left_out.read_text() for name in (STDERR, STDOUT)):
+        yield f"the logs in nodes/{LEFT_OUT_FILE} were shortened; they keep the errors that the first analysis found"
+    if list_needed_variables(log.plan.options):
+        yield "secrets were masked after the first analysis, so a line that had one may be judged differently"

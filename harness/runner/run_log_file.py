@@ -1,0 +1,77 @@
+"""Stores a run's log in its folder, and loads it, so that the run can be analyzed again without a cluster.
+
+The file has what was observed, apart from what other files have, such as the history. It leaves out the judgments of
+exits, which loading makes anew.
+"""
+
+from __future__ import annotations
+
+import gzip
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.node_exits import drop_exit_judgments, judge_recorded_exits
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.driver.recorder import load_history_into_run_log
+from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
+from splitbrain.harness.run_dir import has_node_data
+from splitbrain.harness.runner.result_masking import mask_run_log
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS, temporary_path_for
+from splitbrain.harness.util.secrets.masking import mask_strong_secrets
+
+RUN_LOG_FILE = "run-log.json.gz"
+VERSION = 1
+COMPRESSION_LEVEL = 3
+
+
+class _Envelope(msgspec.Struct):
+    version: int
+    log: msgspec.Raw
+
+
+def write_run_log(folder: Path, log: RunLog) -> None:
+    """Precedes `load_history_into_run_log`. Raises `OSError`."""
+    stored = _move_node_logs(mask_run_log(drop_exit_judgments(log)), lambda path: path.relative_to(folder))
+    text = msgspec.json.encode({"version": VERSION, "log": stored}, enc_hook=str).decode()
+    temporary = temporary_path_for(folder / RUN_LOG_FILE)
+    temporary.write_bytes(gzip.compress(mask_strong_secrets(text).encode(), COMPRESSION_LEVEL, mtime=0))
+    temporary.replace(folder / RUN_LOG_FILE)
+
+
+def read_run_log(folder: Path) -> RunLog:
+    """Returns the log as the analysis takes it. Raises `UsageError`."""
+    path = folder / RUN_LOG_FILE
+    try:
+        envelope = msgspec.json.decode(gzip.decompress(path.read_bytes()), type=_Envelope)
+        if envelope.version != VERSION:
+            raise UsageError(f"{path} has the format version {envelope.version}: update Splitbrain to read it")
+        log = msgspec.json.decode(envelope.log, type=RunLog, dec_hook=_decode_path)
+    except (OSError, EOFError, zlib.error, *JSON_DECODE_ERRORS) as error:
+        raise UsageError(f"{path} cannot be read: {error}") from error
+    log = _move_node_logs(log, folder.joinpath)
+    yield_names_to_custom_faults(log.plan.custom_faults)
+    judge_recorded_exits(log)
+    try:
+        load_history_into_run_log(folder, log)
+    except JSON_DECODE_ERRORS as error:
+        raise UsageError(f"the history in {folder} is damaged: {error}") from error
+    if not has_node_data(folder):
+        log.node_data_dir = None
+    return log
+
+
+def _move_node_logs(log: RunLog, move: Callable[[Path], Path]) -> RunLog:
+    if log.node_logs is None:
+        return log
+    spans = {node: [replace(span, path=move(span.path)) for span in own] for node, own in log.node_logs.spans.items()}
+    return replace(log, node_logs=replace(log.node_logs, spans=spans))
+
+
+def _decode_path(_type: type, value: Any) -> Path:
+    return Path(value)
