@@ -1,0 +1,21 @@
+"""The stack of a crashed thread, as the field `stack` of an exit event has it.
+
+A *module* is the program or one of its shared libraries. A stack holds no arguments and no memory, and so no secrets.
+"""
+
+import msgspec
+
+MAX_FRAMES = 64
+
+
+class NativeFrame(msgspec.Struct, frozen=True, omit_defaults=True):
+    module: str  # its path as the node sees it; empty if the address is in no module, as after a call through NULL
+    offset: int  # from the start of the module, and so the same in each run of one build; 0 without a module
+    function: str | None = None  # demangled; only if the address lies inside that symbol
+    file: str | None = None
+    line: int | None = None
+
+
+class NativeStack(msgspec.Struct, frozen=True, omit_defaults=True):
+    frames: tuple[NativeFrame, ...]  # innermost first, at most MAX_FRAMES
+    missing: str | None = None  # why there are no frames, with the remedy
