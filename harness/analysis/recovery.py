@@ -40,8 +40,8 @@ def find_slow_recoveries(log: RunLog) -> dict[str, int]:
     """Returns the outages of "reads" and "updates" that ended, but too late."""
     outages_ns = dict(log.recovery.outage_ns)
     if log.recovery.stuck_workloads == []:
-        for (workload, operations), invoked_ns in log.recovery.unserved_ns.items():
-            if (workload, operations) in log.recovery.served:
+        for workload, operations in sorted(log.recovery.served):
+            if (invoked_ns := log.recovery.unserved_ns.get(workload, {}).get(operations)) is not None:
                 outages_ns[operations] = max(outages_ns.get(operations, 0), invoked_ns - log.last_heal_ns)
     return {operations: ns for operations, ns in outages_ns.items() if ns > log.max_outage_ns}
 
@@ -63,7 +63,8 @@ def track_recovery(recovery: Recovery, op: Op, completion: Completion, invoked_n
             recovery.last_update_ns[op.workload] = max(last_update_ns, invoked_ns)
     elif is_failed_operation(completion) and not is_normal_rejection(workload, completion.attempts):
         if kind not in recovery.served:
-            recovery.unserved_ns[kind] = max(recovery.unserved_ns.get(kind, 0), invoked_ns)
+            unserved_ns = recovery.unserved_ns.setdefault(op.workload, {})
+            unserved_ns[kind[1]] = max(unserved_ns.get(kind[1], 0), invoked_ns)
         last_failure_ns = recovery.last_failed_update_ns.get(op.workload, 0)
         # While the harness waits for another workload, a chance failure must not undo this one's recovery.
         has_come_back = recovery.start_ns and kind in recovery.served and last_update_ns > last_failure_ns
