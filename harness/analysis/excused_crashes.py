@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.diagnosis.error_signature import error_signature
-from splitbrain.harness.nodes.crash_kinds import CrashKind
+from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.util.units import SECOND
 
 MAX_SUMMARY_QUOTE_LENGTH = 140
@@ -30,6 +30,8 @@ class ExcusedCrash(msgspec.Struct, frozen=True):
     message: str
     excuse: str
     count: int = 1
+    stack: tuple[str, ...] = ()
+    former_signatures: tuple[str, ...] = ()  # see `Finding`
 
     @property
     def identity(self) -> tuple[str, str]:

@@ -20,7 +20,7 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNC
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import CompoundParameters
-from splitbrain.harness.nodes.crash_kinds import CrashKind
+from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.util.units import SECOND
 
 # For how long a fault still counts after its end. For example, resetting a clock is another jump.
@@ -34,7 +34,7 @@ FAILED_START = "the node was still starting"
 EXCUSES_WITHOUT_FAULT = frozenset({FAILS_FAST, FAILED_START})
 
 
-class Crash(msgspec.Struct, frozen=True, kw_only=True):
+class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
     node: str
     at_ns: int
     kind: CrashKind
@@ -45,7 +45,7 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True):
     exposed_to: Sequence[str]  # the faults that have made calls of this process fail, such as fsync or mmap
 
 
-def find_excuse(log: RunLog, crash: Crash) -> str | None:
+def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
     # These two explain every kind of crash, since some stores give up by an assertion or by SIGSEGV.
     if crash.node in find_corrupted_nodes(log, crash.at_ns):
         return "its files had been damaged"
@@ -66,7 +66,7 @@ def find_excuse(log: RunLog, crash: Crash) -> str | None:
     return None
 
 
-def _explain_deliberate_exit(log: RunLog, crash: Crash) -> str | None:
+def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:
     # Go and Rust also assert by panicking, so a clock explains only an abort that speaks of time.
     words = error_signature(crash.message)
     may_be_about_time = crash.kind is CrashKind.DELIBERATE_EXIT or WORD_ABOUT_TIME.search(words)

@@ -14,11 +14,12 @@ from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.excuses import EXCUSES_WITHOUT_FAULT
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog
 from splitbrain.harness.cluster import FINAL_PHASES
-from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure, needs_conditions
+from splitbrain.harness.diagnosis.failure import Failure, Match, has_message, match_failure
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.nodes.crash_kinds import get_exit_cause, get_last_line
-from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
+from splitbrain.harness.nodes.crash_kinds import get_last_line
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.error_lines import NETWORK_ERROR
 
 # More than `CRASH_LOOP_EXITS`, which end the load: a node that only requests bring down can then still be read.
 MAX_FAILED_STARTS = 5
@@ -61,16 +62,23 @@ def is_start_hopeless(log: RunLog, node: str) -> bool:
 def may_be_waiting(log: RunLog, node: str) -> bool:
     """Returns whether the node's last exit has never been a violation, or names an obstacle that may pass this time."""
     fields = log.exits[node][-1].fields
-    words = cause.quote if (cause := get_exit_cause(fields)) else get_last_line(fields)
+    words = read_crash(fields).message or get_last_line(fields)
     return not _is_expected(log, node) or bool(PASSING_OBSTACLE.search(FOLDERS.sub("", words)))
 
 
 def _is_expected(log: RunLog, node: str) -> bool:
     """A signature without a message, such as `exit`, says nothing about the special cases that it covers."""
-    seen = next((Failure(crash.signature) for crash in reversed(log.excused_crashes) if crash.node == node), None)
+    seen = next(
+        (
+            Failure(crash.signature, former_signatures=crash.former_signatures)
+            for crash in reversed(log.excused_crashes)
+            if crash.node == node
+        ),
+        None,
+    )
     return seen is not None and any(
         match_failure(expected, seen) is Match.SAME
-        and (not needs_conditions(expected.signature) or match_failure(seen, expected) is Match.SAME)
+        and (has_message(expected.signature) or match_failure(seen, expected) is Match.SAME)
         for expected in map(Failure, log.expected_signatures)
     )
 

@@ -33,8 +33,7 @@ from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.nodes.error_lines import is_routine_warning
-from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE
+from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND

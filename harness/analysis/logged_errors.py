@@ -15,15 +15,20 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
+from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_crash, name_gist
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
-from splitbrain.harness.analysis.excuses import EXCUSE_GRACE_NS, EXCUSES_WITHOUT_FAULT, Crash, find_excuse
+from splitbrain.harness.analysis.excuses import EXCUSE_GRACE_NS, EXCUSES_WITHOUT_FAULT, CrashFacts, find_excuse
+from splitbrain.harness.analysis.released_signatures import add_released_log_names
 from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
-from splitbrain.harness.diagnosis.error_signature import compute_error_signatures, error_signature
+from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
-from splitbrain.harness.nodes.crash_kinds import classify_logged_error
-from splitbrain.harness.nodes.log_patterns import JVM_CRASH_HEADING, REDIS_REPORT
-from splitbrain.harness.nodes.log_scanner import MAX_LINE_BYTES, MAX_REPORT_BYTES, LogError, scan_log
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError, scan_log
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
+from splitbrain.harness.nodes.crashes.released import find_logged_frame
+from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
@@ -93,58 +98,78 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> LogC
             errors += _scan_node_log(log, log.node_logs, node, spans)
         except OSError as error:
             log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
-    occurrences: dict[tuple[str, str], list[LoggedError]] = {}
+    errors += list(_list_asserting_exits(log, log.node_logs, errors))
+    occurrences: dict[str, list[LoggedError]] = {}
     excused = []
     for logged in sorted(errors, key=lambda logged: logged.at_ns):
         if logged.excuse:
             excused.append(_make_excused_crash(logged, logged.excuse))
             continue
-        signature = error_signature(logged.error.message, logged.error.frame)
-        occurrences.setdefault((signature, find_rust_error_kind(signature, logged.error.message)), []).append(logged)
-    distinct = [same for same in occurrences.values() if not _is_reported(same[0].error, reported_exits)]
+        occurrences.setdefault(name_crash(logged.error.crash), []).append(logged)
+    exits = [
+        (each.event.node, read_crash(each.event.fields))
+        for each in log.recorded_exits
+        if any((finding.node, finding.at_ns) == (each.event.node, each.at_ns) for finding in reported_exits)
+    ]
+    distinct = [same for same in occurrences.values() if not any(_is_same_crash(same[0], *each) for each in exits)]
     kept = [*(same[0] for same in distinct), *errors][:MAX_KEPT_ERRORS]
     ranges = [(each.file, each.error.offset - MAX_LINE_BYTES, each.error.offset + MAX_REPORT_BYTES) for each in kept]
     return LogCheck([_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]], excused, ranges)
 
 
-def _is_reported(error: LogError, exits: Collection[Finding]) -> bool:
-    """Returns whether the error names one of the exits. A finding may also quote other errors, which still count."""
-    signature = error_signature(error.message, error.frame)
-    error_kind = find_rust_error_kind(signature, error.message)
-    for finding in exits:
-        name = re.sub(r"^signal \d+/?", "", finding.part)
-        if not name and not error.frame and error.message in finding.evidence:
-            return True
-        if error.message.startswith(JVM_CRASH_HEADING) and name.startswith("SIG"):
-            return True
-        is_same_kind = error_kind == find_rust_error_kind(name, finding.evidence)
-        if is_same_kind and signature in {name.replace("/", " "), *name.split("/")}:
-            return True
-    return False
+def _list_asserting_exits(log: RunLog, logs: NodeLogs, found: Collection[LoggedError]) -> Iterator[LoggedError]:
+    """A start may fail, but not by an assertion. In some layouts, only the exit shows that it was more than logged."""
+    for each in log.recorded_exits:
+        node, crash = each.event.node, read_crash(each.event.fields)
+        has_asserted = crash.source <= Source.FATAL_LINE and FAILED_ASSERTION.search(crash.message)
+        if not has_asserted or each.excuse not in EXCUSES_WITHOUT_FAULT or _is_ignored(LogError(0, crash), logs):
+            continue
+        if not any(
+            logged.node == node and not logged.excuse and _is_same_crash(logged, node, crash) for logged in found
+        ):
+            yield LoggedError(each.at_ns, node, Path(), LogError(0, crash), None)
+
+
+def _is_same_crash(logged: LoggedError, node: str, exit_crash: Crash) -> bool:
+    """An exit may have a captured stack, which its message in the log lacks."""
+    crash = logged.error.crash
+    if name_crash(crash) == name_crash(exit_crash) or (logged.node == node and _announces_exit(logged.error)):
+        return True
+    is_quoted = logged.node == node and crash.message in exit_crash.message
+    return (is_quoted and not crash.is_identified) or (not crash.site and name_gist(crash) == name_gist(exit_crash))
+
+
+def _announces_exit(error: LogError) -> bool:
+    return error.pattern is not None and error.pattern.announces_exit
+
+
+def _is_ignored(error: LogError, logs: NodeLogs) -> bool:
+    texts = (error.crash.message, error.crash.location, find_logged_frame(error) or "")
+    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
 
 
 def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:
-    kind, signature = classify_logged_error(logged.error), compute_finding_signature(_logged_error_finding([logged]))
-    return ExcusedCrash(logged.node, logged.at_ns, kind, signature, logged.error.message, excuse)
+    crash, finding = logged.error.crash, _logged_error_finding([logged])
+    signature = compute_finding_signature(finding)
+    return ExcusedCrash(logged.node, logged.at_ns, crash.kind, signature, crash.message, excuse, stack=finding.stack)
 
 
 def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
-    ignored = [re.compile(pattern) for pattern in logs.ignore_patterns]
     time_index: LogTimeIndex | None = None
     for span in spans:
         counts: Counter[str | None] = Counter()  # by excuse, so that a flood of excused errors hides no other
         for error in scan_log(span.path, span.start, span.end, logs.error_patterns):
-            if any(pattern.search(error.message) or pattern.search(error.frame or "") for pattern in ignored):
+            if _is_ignored(error, logs):
                 continue
             time_index = time_index or LogTimeIndex(span.path.parent)
             written_ns = time_index.time_of_byte(span.path.name, error.offset) or logs.end_ns
             at_ns = min(written_ns, logs.end_ns) - log.start_ns
-            crash = Crash(
+            crash = CrashFacts(
                 node=node,
                 at_ns=at_ns,
-                kind=classify_logged_error(error),
-                message=error.message,
-                is_reported_bug=not error.may_be_deliberate,
+                kind=error.crash.kind,
+                message=error.crash.message,
+                is_reported_bug=error.crash.kind is not CrashKind.ABORT,
                 has_served=span.served,
                 fails_fast=logs.fails_fast,
                 exposed_to=span.exposed_to,
@@ -162,8 +187,8 @@ def _is_part_of_excused_exit(log: RunLog, logged: LoggedError) -> bool:
     return any(
         crash.node == logged.node
         and abs(crash.at_ns - logged.at_ns) < EXCUSE_GRACE_NS
-        and logged.error.message in crash.message
-        and (logged.excuse or (logged.error.is_declared and crash.excuse not in EXCUSES_WITHOUT_FAULT))
+        and (logged.error.crash.message in crash.message or _announces_exit(logged.error))
+        and (logged.excuse or (logged.error.pattern is None and crash.excuse not in EXCUSES_WITHOUT_FAULT))
         for crash in log.excused_crashes
     )
 
@@ -171,9 +196,9 @@ def _is_part_of_excused_exit(log: RunLog, logged: LoggedError) -> bool:
 def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     first = occurrences[0]
     when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
-    lines = [f"{first.node} logged an error {when}", f"`{mask_secrets(first.error.message)}`"]
-    if first.error.frame is not None:
-        lines.append(f"in {first.error.frame}")
+    lines = [f"{first.node} logged an error {when}", f"`{mask_secrets(first.error.crash.message)}`"]
+    if first.error.crash.site:
+        lines.append(first.error.crash.site)
     if len(occurrences) > 1:
         nodes = ", ".join(sorted({logged.node for logged in occurrences}))
         lines.append(f"logged {len(occurrences):,} times in this run, by {nodes}")
@@ -182,24 +207,19 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
         f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
     )
     evidence = "\n".join(lines)
-    signature, earlier = compute_error_signatures(first.error.message, first.error.frame)
-    if first.error.frame and REDIS_REPORT.match(first.error.message):  # Release 1.0 found no frame there.
-        earlier = error_signature(first.error.message)
-    return Finding(
-        Outcome.VIOLATION,
-        Check.LOG,
-        signature,
-        node=first.node,
-        evidence=evidence,
-        at_ns=first.at_ns,
-        earlier_error=earlier,
+    crash = first.error.crash
+    finding = Finding(
+        Outcome.VIOLATION, Check.LOG, name_crash(crash), node=first.node, evidence=evidence, at_ns=first.at_ns
     )
+    return add_crash_details(add_released_log_names(finding, first.error), crash)
 
 
 def suggest_ignore_pattern(error: LogError) -> str:
     """Returns a regular expression that the user can add to the adapter's `log_ignore` to suppress this error."""
-    message = mask_secrets(error.message)
+    message = mask_secrets(error.crash.message)
     constant_parts = re.split(r"\S*[\d/]\S*", message)
-    text = error.frame or max(constant_parts, key=len).strip() or message
+    text = (
+        (error.crash.location if error.crash.is_identified else "") or max(constant_parts, key=len).strip() or message
+    )
     # Special characters are replaced with a wildcard, because that is easier to read than escaping them.
     return re.sub(r"[\\.^$*+?{}\[\]|()]", ".", text)

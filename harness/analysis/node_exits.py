@@ -3,46 +3,40 @@
 Such an exit is normally a violation, unless `excuses.py` finds a reason for it. The harness restarts the
 node, as a supervisor would, so that the run also shows whether data was lost. If the test machine caused the exit, it
 is an infrastructure error instead.
-
-The violation is labelled `exit/<error>`, using the node's error message without its numbers and paths. So the same bug
-gets the same label on every node and in every run. In a list of known failures, the entry `exit` matches all of these
-labels.
 """
 
 from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Mapping
+from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.catalog import BUILTIN, get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
     make_finding_for_corrupted_node,
 )
+from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_exit, name_gist, name_site
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
-from splitbrain.harness.analysis.excuses import Crash, find_excuse, find_removed_nodes
-from splitbrain.harness.analysis.exit_signatures import compute_exit_signatures, name_exit
+from splitbrain.harness.analysis.excuses import CrashFacts, find_excuse, find_removed_nodes
 from splitbrain.harness.analysis.failed_starts import list_failed_starts, may_be_waiting
+from splitbrain.harness.analysis.released_signatures import add_released_exit_names, drop_rust_backtraces
 from splitbrain.harness.analysis.run_log import CRASH_LOOP_EXITS, NodeExit, RecordedExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, find_rust_error_kind
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describe_crashes, is_first_start_crash
-from splitbrain.harness.nodes.crash_kinds import (
-    CRASH_SIGNALS,
-    CrashKind,
-    classify_exit,
-    find_exit_signal,
-    get_exit_cause,
-    quote_exit,
-)
-from splitbrain.harness.nodes.error_lines import CRASH_LINE
-from splitbrain.harness.nodes.log_patterns import HOST_ERROR
-from splitbrain.harness.nodes.output import read_exit_details, summarize_node_output
+from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.crashes.record import CrashKind
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, HOST_ERROR
+from splitbrain.harness.nodes.output import quote_exit, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
@@ -52,6 +46,7 @@ FAILED_OPENING = "failed-opening"  # the last exit of a node that never came bac
 
 def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> RecordedExit:
     """Records that a node's process has exited, and judges that. Without a restart, the test then stops."""
+    event = _add_crash(event)
     recorded = RecordedExit(
         event, at_ns, len(log.fault_steps), len(log.findings), list(log.refused_starts), log.failover_seconds
     )
@@ -69,7 +64,7 @@ def drop_exit_judgments(log: RunLog) -> RunLog:
 def judge_recorded_exits(log: RunLog) -> None:
     """Reads the last output of each exit again, and judges the exit by what the log knew at that moment."""
     for recorded in log.recorded_exits:
-        recorded.event = replace(recorded.event, fields=read_exit_details(recorded.event.fields))
+        recorded.event = _add_crash(recorded.event)
         past = replace(
             log,
             fault_steps=log.fault_steps[: recorded.step_count],
@@ -81,39 +76,60 @@ def judge_recorded_exits(log: RunLog) -> None:
         log.findings[recorded.finding_count : recorded.finding_count] = past.findings
 
 
+def _add_crash(event: NodeEvent) -> NodeEvent:
+    if "output" not in event.fields:
+        return event
+    fields = {key: value for key, value in event.fields.items() if key != "crash"}
+    return replace(event, fields={**fields, "crash": msgspec.to_builtins(read_crash(fields))})
+
+
 def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
     """Returns the exit's excuse."""
-    fields = event.fields
+    fields, crash = event.fields, read_crash(event.fields)
+    name = name_exit(crash, fields.get("code"))
     if event.kind == FAILED_OPENING:
-        log.failed_starts[event.node] = NodeExit(at_ns, fields)
+        log.failed_starts[event.node] = NodeExit(at_ns, fields, name)
         return None
-    last_lines = fields.get("last_lines", [])
+    last_lines = drop_rust_backtraces(fields).get("last_lines", [])
     assertion = get_store_specific_checks(log.plan.system).classify_exit(fields.get("code"), last_lines)
     message = quote_exit(fields)
-    crash = Crash(
+    facts = CrashFacts(
         node=event.node,
         at_ns=at_ns,
-        kind=CrashKind.ASSERTION if assertion else classify_exit(fields),
+        kind=CrashKind.ASSERTION if assertion else crash.kind,
         message=message,
         is_reported_bug=assertion is not None,
         has_served=_has_crashed_while_serving(event),
         fails_fast=fields.get("fails_fast", False),
         exposed_to=fields.get("exposed_to", ()),
     )
-    excuse = find_excuse(log, crash)
-    node_exit = NodeExit(at_ns, fields, name_exit(fields), excuse)
+    excuse = find_excuse(log, facts)
+    node_exit = NodeExit(at_ns, fields, name, excuse)
     if assertion and not excuse:
-        log.findings.append(replace(_failed_assertion_finding(event, assertion), at_ns=at_ns))
-    elif not fields.get("starts_again") or (_is_exit_caused_by_host(event) and not crash.exposed_to):
+        log.findings.append(replace(_failed_assertion_finding(log, event, assertion), at_ns=at_ns))
+    elif not fields.get("starts_again") or (_is_exit_caused_by_host(event) and not facts.exposed_to):
         log.findings.append(replace(_permanent_exit_finding(log, event), at_ns=at_ns))
     elif not excuse:
         log.exits.setdefault(event.node, []).append(node_exit)
     else:
         finding = (
-            _failed_assertion_finding(event, assertion) if assertion else _exit_finding(event.node, node_exit, message)
+            _failed_assertion_finding(log, event, assertion)
+            if assertion
+            else _exit_finding(log, event.node, node_exit, message)
         )
         signature = compute_finding_signature(finding)
-        log.excused_crashes.append(ExcusedCrash(event.node, at_ns, crash.kind, signature, message, excuse))
+        log.excused_crashes.append(
+            ExcusedCrash(
+                event.node,
+                at_ns,
+                facts.kind,
+                signature,
+                message,
+                excuse,
+                stack=finding.stack,
+                former_signatures=finding.former_signatures,
+            )
+        )
         # A node that is no member need not run. If it never returns, the fault's recovery is missing.
         if event.kind == EventKind.PROCESS_EXITED and event.node not in find_removed_nodes(log.fault_steps):
             log.exits.setdefault(event.node, []).append(node_exit)
@@ -138,13 +154,13 @@ def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
         failed_start = log.failed_starts.get(node) if node in down else None
         if failed_start and (not exits or failed_start.name == log.exits[node][-1].name):
             exits.append(failed_start)
-        firsts: dict[tuple[str, str], NodeExit] = {}
+        firsts: dict[str, NodeExit] = {}
         for node_exit in exits:
-            error_kind = find_rust_error_kind(node_exit.name, quote_exit(node_exit.fields))
-            firsts.setdefault((node_exit.name, error_kind), node_exit)
+            firsts.setdefault(node_exit.name, node_exit)
         for first in firsts.values():
             stayed_down = node in down and first.name == exits[-1].name
-            findings.append(_restarted_node_finding(log, node, first, stayed_down=stayed_down))
+            finding = _restarted_node_finding(log, node, first, stayed_down=stayed_down)
+            findings.append(add_crash_details(finding, *(read_crash(e.fields) for e in exits if e.name == first.name)))
     return sorted(findings, key=lambda finding: finding.at_ns or 0)
 
 
@@ -176,8 +192,7 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     ]
     if (exit_signal := find_exit_signal(node_exit.fields.get("code"))) in CRASH_SIGNALS:
         lines[-1] += f" ({signal.Signals(exit_signal).name})"
-    if (cause := get_exit_cause(node_exit.fields)) and cause.frame:
-        lines.insert(2, f"in {cause.frame}")
+    lines[2:2] = _describe_site(node_exit)
     exit_count = len(log.crash_times.get(node, ())) + sum(excused.node == node for excused in log.excused_crashes)
     if exit_count >= CRASH_LOOP_EXITS:
         lines.append(f"it exited {exit_count} times in all")
@@ -188,20 +203,28 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
         lines += [str(describe_crashes(node, crash.parameters)), *FIRST_START_FACTS]
     if node in find_corrupted_nodes(log, at_ns):
         return make_finding_for_corrupted_node(node, lines, at_ns)
-    return _exit_finding(node, node_exit, "\n".join(lines))
+    return _exit_finding(log, node, node_exit, "\n".join(lines))
 
 
-def _exit_finding(node: str, node_exit: NodeExit, evidence: str) -> Finding:
-    signatures = compute_exit_signatures(node_exit.fields)
-    return Finding(
-        Outcome.VIOLATION,
-        Check.EXIT,
-        part=signatures.current,
-        node=node,
-        evidence=evidence,
-        at_ns=node_exit.at_ns,
-        earlier_error=signatures.earlier,
+def _describe_site(node_exit: NodeExit) -> list[str]:
+    crash, why_missing = read_crash(node_exit.fields), node_exit.fields.get("stack", {}).get("missing")
+    if "+0x" in crash.site:
+        return [f"{crash.site}; a build with symbols would name the function"]
+    if crash.site:
+        return [crash.site]
+    return [f"no stack: {why_missing}"] if why_missing and not crash.stack else []
+
+
+def _exit_finding(log: RunLog, node: str, node_exit: NodeExit, evidence: str) -> Finding:
+    finding = Finding(
+        Outcome.VIOLATION, Check.EXIT, part=node_exit.name, node=node, evidence=evidence, at_ns=node_exit.at_ns
     )
+    return _complete_finding(log, finding, node_exit.fields)
+
+
+def _complete_finding(log: RunLog, finding: Finding, fields: Mapping[str, Any]) -> Finding:
+    finding = add_released_exit_names(finding, fields, get_store_specific_checks(log.plan.system))
+    return add_crash_details(finding, read_crash(fields))
 
 
 def _has_crashed_while_serving(event: NodeEvent) -> bool:
@@ -224,12 +247,14 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
     return any(HOST_ERROR.search(line) for line in lines)
 
 
-def _failed_assertion_finding(event: NodeEvent, assertion: FailedAssertion) -> Finding:
-    rule = re.sub(r"\d+", "#", assertion.message)
-    if not rule and event.fields.get("cause"):
-        rule = name_exit(event.fields)
+def _failed_assertion_finding(log: RunLog, event: NodeEvent, assertion: FailedAssertion) -> Finding:
+    crash = read_crash(event.fields)
+    rule = re.sub(r"\d+", "#", assertion.message) or (name_gist(crash) if "crash" in event.fields else "")
+    # The built-in store's assertion has one name on real nodes and in the simulator, which gives no stack.
+    part = assertion.cause if log.plan.system == BUILTIN else name_site(crash)
     evidence = _describe_unexpected_exit(event)
-    return Finding(Outcome.VIOLATION, Check.ASSERTION, rule, assertion.cause, node=event.node, evidence=evidence)
+    finding = Finding(Outcome.VIOLATION, Check.ASSERTION, rule, part, node=event.node, evidence=evidence)
+    return _complete_finding(log, finding, event.fields)
 
 
 def _permanent_exit_finding(log: RunLog, event: NodeEvent) -> Finding:

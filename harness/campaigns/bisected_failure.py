@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.signatures import drop_offsets
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
 from splitbrain.harness.outcome import Outcome
@@ -39,19 +40,24 @@ class BisectedFailure:
 
     def adopt_related_form(self, bad_runs: Sequence[RunResult], good_runs: Sequence[RunResult]) -> bool:
         """Switches to the commonest related form that only the bad revision has. Returns whether there is one."""
-        of_good = {identify(finding) for run in good_runs for finding in run.findings}
+        of_good = {identify(finding).signature for run in good_runs for finding in run.findings}
         findings = (finding for run in bad_runs for finding in sort_root_causes_first(run.findings))
-        forms = Counter(identify(each) for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT)
+        forms = Counter(
+            identify(each).signature for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT
+        )
         candidates = [form for form, _ in forms.most_common() if form not in of_good]
         if candidates:
-            self.failure = candidates[0]
+            self.failure = Failure(candidates[0])
         return bool(candidates)
 
     def _is_among(self, findings: Iterable[Finding]) -> bool:
         seen = (identify(finding) for finding in findings if finding.is_store_failure)
-        return any(
-            match_failure(self.failure, each) is match_failure(each, self.failure) is Match.SAME for each in seen
-        )
+        return any(map(self._is_same, seen))
+
+    def _is_same(self, seen: Failure) -> bool:
+        own, other = (Failure(drop_offsets(each.signature)) for each in (self.failure, seen))
+        is_mutual = match_failure(own, other) is match_failure(other, own) is Match.SAME
+        return is_mutual or own.signature in seen.former_signatures
 
 
 def _is_complete(run: RunResult) -> bool:

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.covered_crashes import add_covered_crashes
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup, group_excused_crashes
 from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
@@ -136,6 +137,7 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
         lines = [support.describe() for support in evidence.needed]
         summary = judge_group(_summarize_group(report, group, earlier_campaigns, lines), report.known)
         summaries.append(replace(summary, needs=evidence.conditions, evidence=lines))
+    summaries = add_covered_crashes(summaries, earlier_campaigns, report.known)
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
 
 

@@ -40,6 +40,7 @@ SUMMARY_FILE = "findings.json"
 COMPARISONS_FOLDER = "compared"
 MAX_EARLIER_CAMPAIGNS = 60
 MAX_TITLE_LENGTH = 200
+MAX_LAST_WORDS = 8
 
 
 class CampaignOutline(msgspec.Struct, frozen=True):
@@ -100,11 +101,17 @@ class GroupSummary(msgspec.Struct, frozen=True):
     evidence: list[str] = []  # for `needs`
     differences: list[str] = []  # from the marks that have its anomaly, but do not cover it
     warnings: list[str] = []  # about the marks that cover it
+    last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
 
     @property
     def remarks(self) -> list[str]:
         evidence = [line for line in self.evidence if line not in self.cause]
-        return [*self.differences, *evidence, *(f"warning: {warning}" for warning in self.warnings)]
+        words = [f"last words: {each}" for each in self.last_words[:MAX_LAST_WORDS]]
+        if len(self.last_words) > MAX_LAST_WORDS:
+            words.append(f"{len(self.last_words) - MAX_LAST_WORDS} more last words are in `triage --json`")
+        if words:
+            words.insert(0, "not identified: no function of the store is known, so this may be several bugs")
+        return [*self.differences, *evidence, *words, *(f"warning: {warning}" for warning in self.warnings)]
 
     @property
     def title(self) -> str:

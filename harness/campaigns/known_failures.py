@@ -10,7 +10,7 @@ import datetime as dt
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from functools import cached_property
 from hashlib import blake2b
 from itertools import chain, repeat
@@ -27,11 +27,12 @@ from splitbrain.harness.diagnosis.failure import (
     Failure,
     Match,
     can_stem_from,
+    has_message,
     list_other_forms,
     match_failure,
     needs_conditions,
 )
-from splitbrain.harness.diagnosis.signatures import is_cut_short, parse_signature
+from splitbrain.harness.diagnosis.signatures import drop_offsets, is_cut_short, parse_signature
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
@@ -68,6 +69,14 @@ class TriageStatus(StrEnum):
     FIXED = "fixed"
 
 
+class MarkFormat(IntEnum):
+    """Says by whose rules an entry covers failures."""
+
+    PREFIXES = 1  # up to release 1.0
+    CONDITIONS = 2  # release 1.1, which named crashes after their messages
+    CRASH_SITES = 3
+
+
 class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):
     """One `[[failure]]` entry in the file. The fields are in the order in which they are written."""
 
@@ -90,6 +99,7 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     provisional: bool = False
     seen_with: ConditionSet = ConditionSet()  # what all marked sightings had in common
     checksum: str = ""  # shows whether a person has edited a provisional entry
+    format: MarkFormat | None = None
 
     def __post_init__(self) -> None:
         for setting in self.settings:
@@ -105,6 +115,15 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     def own_signatures(self) -> set[str]:
         """Leaves out the other forms that a known entry lists as a precaution."""
         return self.signatures.difference(list_other_forms(self.signature) if self.status == TriageStatus.KNOWN else ())
+
+    @property
+    def effective_format(self) -> MarkFormat:
+        """Earlier releases wrote no `format`."""
+        return self.format or (MarkFormat.CONDITIONS if self.evidence else MarkFormat.PREFIXES)
+
+    @property
+    def is_prefix(self) -> bool:
+        return self.effective_format is MarkFormat.PREFIXES
 
     @property
     def conditions(self) -> ConditionSet:
@@ -141,10 +160,14 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         """Never returns `POSSIBLE`: a guess must not pass a night."""
         if self.planted and build not in self.planted:
             return Match.DIFFERENT
-        # Entries of earlier releases have no `evidence`, and no precautions in `also`.
-        names = self.signatures if can_stem_from(self.signature, seen) or not self.evidence else self.own_signatures
-        names = {name for name in names if self._may_cover(name, seen.signature)}
-        matches = {match_failure(Failure(signature, self.conditions), seen) for signature in names}
+        # Entries of earlier releases have no precautions in `also`.
+        names = self.signatures if can_stem_from(self.signature, seen) or self.is_prefix else self.own_signatures
+        matches = {
+            match_failure(Failure(name, self.conditions), Failure(seen_name, seen.conditions))
+            for name in names
+            for seen_name in self._list_seen_names(name, seen)
+            if self._may_cover(name, seen_name)
+        }
         return next((match for match in (Match.SAME, Match.OUTSIDE) if match in matches), Match.DIFFERENT)
 
     def is_about(self, signature: str) -> bool:
@@ -156,16 +179,29 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         unmet = {setting.partition("=")[0] for setting in self.conditions.find_unmet(ConditionSet(fixed)).settings}
         return unmet.isdisjoint(setting.partition("=")[0] for setting in fixed)
 
+    def _list_seen_names(self, name: str, seen: Failure) -> tuple[str, ...]:
+        """An entry of an earlier release knows a crash by its former name. One that a user wrote may have today's."""
+        if self.effective_format is MarkFormat.CRASH_SITES or not seen.former_signatures:
+            return (seen.signature,)
+        may_be_current = has_message(name) or name == seen.signature
+        return (*seen.former_signatures, seen.signature) if may_be_current else seen.former_signatures
+
     def _may_cover(self, name: str, seen: str) -> bool:
         """In an entry of an earlier release, a name covers all its further details, and nothing else.
 
         In a new one, a detail that the marked runs lacked, such as a role or a crash's message, may mean another bug.
         """
-        if not self.evidence:
+        if self.is_prefix:
             return f"{seen}/".startswith(f"{name}/") or is_cut_short(name, seen)
         if parse_signature(name).name == rules.STALE and self.status == TriageStatus.KNOWN:
             return parse_signature(seen).plain.name == rules.STALE
-        return needs_conditions(seen) or "/" not in name or not needs_conditions(name)
+        if not has_message(seen) or "/" not in name:
+            return True
+        if self.effective_format is MarkFormat.CONDITIONS:
+            return has_message(name)
+        own, other = parse_signature(name).error, parse_signature(seen).error
+        # After a fix, a crash at another offset need not be the fixed one.
+        return own == other or (self.status == TriageStatus.KNOWN and drop_offsets(own) == drop_offsets(other))
 
     def _compute_checksum(self) -> str:
         return blake2b(msgspec.json.encode([self.signature, *self.conditions]), digest_size=4).hexdigest()
@@ -189,16 +225,22 @@ def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: s
         return planted
     covering = [entry for entry in known if entry.match(seen, build) is Match.SAME]
     # Its own entry overrules wider ones. Among entries of earlier releases, that holds only for a loss after a crash.
-    can_overrule = seen.signature.endswith(f"/{AFTER_CRASH}") or any(entry.evidence for entry in covering)
-    if can_overrule and any(entry.signature == seen.signature for entry in covering):
-        covering = [entry for entry in covering if seen.signature in entry.signatures]
+    can_overrule = seen.signature.endswith(f"/{AFTER_CRASH}") or not all(entry.is_prefix for entry in covering)
+    for name in (seen.signature, *seen.former_signatures):
+        if can_overrule and any(entry.signature == name for entry in covering):
+            covering = [entry for entry in covering if name in entry.signatures]
+            break
     return [entry for entry in covering if entry.status == TriageStatus.FIXED] or covering
 
 
 def lookup_failure_triage_status(
-    known: Sequence[KnownFailure], signature: str, build: str, conditions: ConditionSet | None = None
+    known: Sequence[KnownFailure],
+    signature: str,
+    build: str,
+    conditions: ConditionSet | None = None,
+    former: tuple[str, ...] = (),
 ) -> TriageStatus | None:
-    entries = find_deciding_entries(known, Failure(signature, conditions or ConditionSet()), build)
+    entries = find_deciding_entries(known, Failure(signature, conditions or ConditionSet(), former), build)
     return entries[0].status if entries else None
 
 
@@ -216,7 +258,7 @@ def add_current_signatures(
     listed = {name for entry in known if not entry.planted for name in entry.signatures}
     extended = []
     for entry in known:
-        signatures = entry.signatures
+        signatures = set() if entry.effective_format is MarkFormat.CRASH_SITES else entry.signatures
         added = {current for earlier, current in renamed if earlier in signatures} - listed
         extended.append(replace(entry, also=(*entry.also, *sorted(added))))
     return tuple(extended)
@@ -229,7 +271,7 @@ def find_entries_with_earlier_class(known: Sequence[KnownFailure], signature: st
     listed = {
         name
         for entry in known
-        if entry.status == TriageStatus.KNOWN and not entry.planted and not entry.evidence
+        if entry.status == TriageStatus.KNOWN and not entry.planted and entry.is_prefix
         for name in entry.signatures
     }
     return sorted(name for name in listed if name.partition("/")[0] in earlier_names)
@@ -247,7 +289,12 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
     except OSError as error:
         raise UsageError(f"cannot read the list of known failures {path}: {error.strerror}") from error
     except (msgspec.DecodeError, RecursionError) as error:
-        problem = str(error).replace("Invalid enum value", 'the status must be "known" or "fixed", not')
+        rule = (
+            "this version reads the formats 1 to 3"
+            if ".format`" in str(error)
+            else 'the status must be "known" or "fixed"'
+        )
+        problem = str(error).replace("Invalid enum value", f"{rule}, not")
         problem = re.sub(r" - at `\$\.failure\[(\d+)\]\.?(.*)`", _describe_position, problem)
         raise UsageError(f"{path} is not a list of known failures: {problem}") from error
 

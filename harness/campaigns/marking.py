@@ -17,11 +17,13 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
-from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
+from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, MarkFormat, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
+from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.outcome import Check
 
 
 class Marker:
@@ -156,17 +158,26 @@ def _make_entry(
         also=tuple(dict.fromkeys([*others, *forms])),
         planted=planted,
         status=status,
-        evidence=() if needs_conditions(signature) else ("needs no conditions: its message identifies it",),
+        evidence=()
+        if needs_conditions(signature)
+        else ("needs no conditions: its message and its place in the code identify it",),
         since=dt.datetime.now(dt.UTC).date(),
         note=next((old.note for old in withdrawn if old.note), ""),
         # The example command omits the path to `splitbrain`, which may differ on other users' machines.
         example=f"splitbrain {group.command.partition(' ')[2]}",
+        format=MarkFormat.CONDITIONS if any(map(_is_named_by_earlier_release, sightings)) else MarkFormat.CRASH_SITES,
     )
     if withdrawn and status == TriageStatus.FIXED:  # It must not come back wherever it was known.
         entry = replace(entry, evidence=withdrawn[0].evidence)
         entry = entry.with_conditions(reduce(ConditionSet.widen, (old.conditions for old in withdrawn)))
         return reduce(_widen_entry, sightings, entry)
     return _limit_to_fixed_settings(entry, sightings) if entry.is_unconditional else entry
+
+
+def _is_named_by_earlier_release(sighting: TargetSighting) -> bool:
+    """A stored campaign can be marked after an upgrade."""
+    is_crash = parse_signature(sighting.failure.signature).rule in {Check.EXIT, Check.LOG, Check.ASSERTION}
+    return is_crash and not sighting.failure.former_signatures
 
 
 def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:

@@ -13,6 +13,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signature
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
+    MarkFormat,
     TriageStatus,
     find_deciding_entries,
     lookup_failure_triage_status,
@@ -62,10 +63,13 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
                 failures.append(Failure(name, entry.conditions))
         return tuple(failures)
 
-    def make_sighting(self, signature: str, conditions: ConditionSet | None) -> TargetSighting:
+    def make_sighting(
+        self, signature: str, conditions: ConditionSet | None, former: Iterable[str] = ()
+    ) -> TargetSighting:
         seen = conditions or ConditionSet()
         seen = replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
-        return TargetSighting(self, Failure(self.prefix + signature, seen), is_observed=conditions is not None)
+        failure = Failure(self.prefix + signature, seen, tuple(dict.fromkeys(self.prefix + name for name in former)))
+        return TargetSighting(self, failure, is_observed=conditions is not None)
 
     def find_sighting(
         self, signature: str, observation: Observation | None, findings: Iterable[Finding]
@@ -75,22 +79,26 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         if observation:
             own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
             conditions = next(own, observation.conditions)
-        finding = next((each for each in findings if compute_finding_signature(each) == signature), None)
-        earlier = compute_earlier_finding_signature(finding) if finding else None
-        return replace(self.make_sighting(signature, conditions), earlier_name=earlier or "")
+        own_findings = [each for each in findings if compute_finding_signature(each) == signature]
+        earlier = next(map(compute_earlier_finding_signature, own_findings), None)
+        former = (name for each in own_findings for name in each.former_signatures)
+        last_words = dict.fromkeys(words for each in own_findings for words in each.last_words)
+        sighting = self.make_sighting(signature, conditions, former)
+        return replace(sighting, earlier_name=earlier or "", last_words=tuple(last_words))
 
 
 class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
     target: Target
     failure: Failure  # with the target's prefix
     is_observed: bool = True  # If not, as in the simulator, its only conditions are the fixed settings.
-    earlier_name: str = ""  # its signature in earlier releases, without the prefix
+    earlier_name: str = ""  # its signature before release 1.1, without the prefix
+    last_words: tuple[str, ...] = ()  # see `Finding`
 
     def find_marked_failure(self, known: Sequence[KnownFailure]) -> Failure:
         """Returns the failure, under its earlier name if only that is marked."""
         if self.earlier_name and not find_deciding_entries(known, self.failure, self.target.name):
-            earlier = replace(self.failure, signature=self.target.prefix + self.earlier_name)
-            if any(earlier.signature in entry.signatures for entry in known):
+            earlier = Failure(self.target.prefix + self.earlier_name, self.failure.conditions)
+            if any(earlier.signature in entry.signatures for entry in known if entry.format != MarkFormat.CRASH_SITES):
                 return earlier
         return self.failure
 
@@ -98,8 +106,10 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
         return find_deciding_entries(known, self.find_marked_failure(known), self.target.name)
 
     def judge(self, known: Sequence[KnownFailure]) -> GroupStatus:
-        failure = self.find_marked_failure(known)
-        status = lookup_failure_triage_status(known, failure.signature, self.target.name, failure.conditions)
+        seen = self.find_marked_failure(known)
+        status = lookup_failure_triage_status(
+            known, seen.signature, self.target.name, seen.conditions, seen.former_signatures
+        )
         if status is None:
             return GroupStatus.NEW
         return GroupStatus.KNOWN if status == TriageStatus.KNOWN else GroupStatus.BACK

@@ -331,7 +331,9 @@ class CampaignResults:
         for other in experiment.other_violations:
             self._add_other_violation(subject, other)
         for seen in (each for observation in experiment.observations for each in observation.sightings):
-            sighting = self.targets[subject.cell].make_sighting(seen.failure.signature, seen.failure.conditions)
+            sighting = self.targets[subject.cell].make_sighting(
+                seen.failure.signature, seen.failure.conditions, seen.failure.former_signatures
+            )
             signature = sighting.failure.signature
             reason = f"{signature} (in the experiment on this run)"
             example = replace(subject, reason=reason, is_primary=False, is_from_experiment=True)
@@ -354,7 +356,9 @@ class CampaignResults:
             is_primary=other.is_primary,
             is_from_experiment=True,
         )
-        sighting = self.targets[subject.cell].make_sighting(other.signature, other.conditions)
+        sighting = self.targets[subject.cell].make_sighting(
+            other.signature, other.conditions, other.finding.former_signatures
+        )
         if (subject.cell, sighting.failure.signature) in self.buckets:
             self._count_sighting(sighting, example, runs=0)
         else:

@@ -15,7 +15,7 @@ from pathlib import Path
 from splitbrain.harness.cluster import RareEffect
 from splitbrain.harness.disk.disk_fault_interface import Disks
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
+from splitbrain.harness.nodes.error_lines import NETWORK_ERROR
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.util.errors import HostError
 

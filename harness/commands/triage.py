@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from rich.markup import escape
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
+from splitbrain.harness.campaigns.covered_crashes import add_covered_crashes
 from splitbrain.harness.campaigns.failure_groups import (
     METADATA_FILE,
     SUMMARY_FILE,
@@ -24,6 +25,7 @@ from splitbrain.harness.campaigns.failure_groups import (
     list_campaign_folders,
     read_basic_campaign_info,
     read_campaign_summary,
+    read_earlier_campaign_summaries,
 )
 from splitbrain.harness.campaigns.known_failures import (
     NO_EVIDENCE,
@@ -106,6 +108,7 @@ def list_or_mark_campaign_failures(
     for warning in (*find_typos_in_signatures(known), *find_typos_in_conditions(known, nights)):
         print_notice(warning)
     groups = [_update_group_status(group, known) for group in summary.groups]
+    groups = add_covered_crashes(groups, read_earlier_campaign_summaries(folder, outline.campaign), known)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
         lists = {"excused_crashes": summary.excused_crashes, "new_symptoms": summary.new_symptoms, "marks": mark_lines}

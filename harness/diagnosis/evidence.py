@@ -122,7 +122,7 @@ def has_failure(signatures: Collection[str], observation: Observation) -> bool |
 def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailure]:
     """Groups the sightings. One that lacks a condition which had been shown to be needed begins another failure."""
     failures = [sighting.failure for each in observations for sighting in each.sightings if not sighting.is_symptom]
-    seen = dict.fromkeys(failure.signature for failure in failures)
+    seen = {failure.signature: failure.former_signatures for failure in failures}
     groups: dict[str, list[str]] = {}
     for signature in seen:
         groups.setdefault(find_group_signature(signature, seen, failures), []).append(signature)
@@ -135,7 +135,9 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
             needed = _find_contradicted_conditions(runs) if needs_conditions(name) else frozenset()
             own = [run for run in runs if not run.has_failed or needed <= run.present]
             failed = {run.name: run.present for run in own if run.has_failed}
-            sightings = {run: Failure(name, ConditionSet.of(failed[run])) for run in failed if run in listed}
+            sightings = {
+                run: Failure(name, ConditionSet.of(failed[run]), seen[name]) for run in failed if run in listed
+            }
             alternatives = (*_list_setting_alternatives(own), *_list_fault_alternatives(own))
             yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without), alternatives)
             runs = [run for run in runs if run.name not in failed]

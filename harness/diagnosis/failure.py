@@ -18,10 +18,12 @@ from splitbrain.harness.diagnosis.conditions import RESTART, ConditionSet
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES, FOLLOWER
 from splitbrain.harness.diagnosis.signatures import (
+    BUILD,
     READ_OPTIONS,
     TRAILING_FRAME,
     Signature,
     compute_finding_signature,
+    drop_offsets,
     is_cut_short,
     parse_signature,
 )
@@ -32,6 +34,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
 
     signature: str
     conditions: ConditionSet = ConditionSet()
+    former_signatures: tuple[str, ...] = ()  # of a crash that was seen; see `Finding`
 
 
 class Match(Enum):
@@ -45,7 +48,7 @@ class Match(Enum):
 
 def identify(finding: Finding) -> Failure:
     """Returns the failure without conditions, which only the whole run can tell."""
-    return Failure(compute_finding_signature(finding))
+    return Failure(compute_finding_signature(finding), former_signatures=finding.former_signatures)
 
 
 def identify_primary(findings: Sequence[Finding]) -> Failure | None:
@@ -57,15 +60,24 @@ def identify_primary(findings: Sequence[Finding]) -> Failure | None:
 def match_failure(expected: Failure, seen: Failure) -> Match:
     """Both signatures have the prefix of their store, such as `etcd: `, or neither has."""
     match = _match_signatures(expected.signature, seen.signature)
+    if not expected.former_signatures and any(
+        _match_signatures(expected.signature, former) is Match.SAME for former in seen.former_signatures
+    ):
+        match = Match.SAME
     if match is not Match.DIFFERENT and expected.conditions and expected.conditions.find_unmet(seen.conditions):
         return Match.OUTSIDE if match is Match.SAME else Match.DIFFERENT
     return match
 
 
 def needs_conditions(signature: str) -> bool:
-    """A crash's own message or stack frame identifies its bug. The error of a node that runs on may be routine."""
+    """Only a crash with a function of the store identifies its bug."""
+    return not parse_signature(signature).site.startswith("in ")
+
+
+def has_message(signature: str) -> bool:
+    """Returns whether it quotes a crash. The error of a node that runs on may be routine."""
     parsed = parse_signature(signature)
-    return not parsed.error or parsed.rule == "liveness"
+    return bool(parsed.error) and parsed.rule != "liveness"
 
 
 def list_other_forms(signature: str) -> list[str]:
@@ -120,6 +132,8 @@ def _covers(wide: Signature, narrow: Signature) -> bool:
         or _is_prefix(wide.error, narrow.error)
         or (wide.rule == narrow.rule and wide.detail == FOLLOWER and narrow.detail in _list_explained_roles(wide))
         or is_cut_short(wide.name, narrow.name)
+        or wide.name == drop_offsets(narrow.name)
+        or _is_from_other_build(wide, narrow)
     )
 
 
@@ -136,6 +150,12 @@ def _may_give(one: Signature, other: Signature) -> bool:
         or (one.anomaly.is_damage and other.anomaly.is_damage)  # It is chance whether a replica keeps a lost update.
         or _is_prefix(one.error, TRAILING_FRAME.sub("", other.error))
     )
+
+
+def _is_from_other_build(one: Signature, other: Signature) -> bool:
+    """Offsets tell crashes apart only within one build."""
+    builds = {*BUILD.findall(one.name), *BUILD.findall(other.name)}
+    return len(builds) == 2 and drop_offsets(one.name) == drop_offsets(other.name)
 
 
 def _list_explained_roles(signature: Signature) -> Collection[str]:

@@ -27,6 +27,9 @@ NODE_ERROR = re.compile(r"(?:exit(?:/(?:signal|status) -?\d+)?|log|assertion|liv
 RUST_OS_ERROR = re.compile(r"\bOs \{ code: \d+, kind: (\w+)")
 # An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
 LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
+SITE = re.compile(r"(?:^|/)((?:in|at) [^/]+)$")  # see `harness/nodes/crashes/record.py`
+OFFSET = re.compile(r"\+0x[\da-f]+")
+BUILD = re.compile(r" \(build [\da-f]+\)$")  # in which the offsets hold
 TRAILING_FRAME = re.compile(r" in \S+$")
 
 # This pattern matches the repr of a request, an exception or a list.
@@ -64,7 +67,13 @@ class Signature(NamedTuple):
     def error(self) -> str:
         """Returns a node's message and stack frame, wherever they were noticed. A signal alone is no message."""
         match = NODE_ERROR.fullmatch(self.name)
-        return (match[1] or "") if match else ""
+        error = (match[1] or "") if match else ""
+        return self.detail if SITE.fullmatch(error) else error  # One function can crash with different signals.
+
+    @property
+    def site(self) -> str:
+        match = SITE.search(self.error) if self.rule != Check.LIVENESS else None
+        return match[1] if match else ""
 
     @property
     def plain(self) -> Signature:
@@ -98,15 +107,20 @@ def compute_finding_signature(finding: Finding) -> str:
     if finding.check in {Check.INVARIANT, Check.HISTORY}:
         parts = [get_anomaly_type(finding.rule).signed_as or finding.rule, finding.part]
     elif finding.check == Check.ASSERTION:
-        parts = [str(finding.check), mask_run_specific_values(finding.rule)]
+        parts = [str(finding.check), mask_run_specific_values(finding.rule), *SITE.findall(finding.part)]
     else:
         error_kind = find_rust_error_kind(finding.rule + finding.part, finding.evidence)
         parts = [str(finding.check), finding.rule, finding.part, error_kind]
     return "/".join(part for part in parts if part)
 
 
+def drop_offsets(signature: str) -> str:
+    """Returns what the crash of a stripped program has in common with the same crash in another build."""
+    return OFFSET.sub("", BUILD.sub("", signature))
+
+
 def find_rust_error_kind(masked_error: str, text: str) -> str:
-    """Masking leaves only "Os #" of every I/O error in Rust, so one known error would cover all others."""
+    """`error_signature` leaves only "Os #" of every I/O error in Rust, so one known error would cover all others."""
     os_error = RUST_OS_ERROR.search(text) if "Os #" in masked_error else None
     return os_error[1] if os_error else ""
 

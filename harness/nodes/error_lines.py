@@ -5,10 +5,30 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR, PYTHON_FRAME, REDIS_REPORT
-from splitbrain.harness.nodes.log_scanner import find_log_errors, shorten_for_quoting
-
 TAIL_LINES = 20
+HANDLER_REPORT_LINES = 1000
+# The default error patterns skip log lines longer than this, because such lines probably contain stored data. Patterns
+# that the adapter defines are still matched against the start of these lines.
+MAX_LINE_BYTES = 4096
+MAX_QUOTE_LENGTH = 400
+PATH_OR_CHARACTER = re.compile(r"/[^\s:,;()\[\]\"']+|.")
+ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
+
+HOST_ERROR = re.compile(
+    r"no space left on device|cannot allocate memory|too many open files|out of memory|bad_alloc"
+    r"|newosproc|failed to (create new OS|spawn) thread|unable to create (new )?native thread|can't start new thread",
+    re.IGNORECASE,
+)
+"""Matches errors which show that the machine ran out of a resource, so that the store is not at fault."""
+
+NETWORK_ERROR = re.compile(
+    r"connection ?(refused|reset|aborted|closed)|broken ?pipe|timed? ?out|(host|network) ?(is )?unreachable"
+    r"|no route to host|not ?connected"
+    r"|addr(ess already )?in ?use|addrinuse|socket closed|unexpectedeof|deadline exceeded|\bdial tcp",
+    re.IGNORECASE,
+)
+"""Matches network errors, which injected faults cause all the time in correct stores."""
+
 
 # `CRASH_LINE` matches the first line of a crash report from Go, Rust, Java, C or C++. A long stack trace may follow
 # that line, so the search is not limited to the log's last few lines.
@@ -18,6 +38,7 @@ CRASH_LINE = re.compile(
     r"|^Exception in thread \"main\""
     r"|^terminate called |Assertion .* failed|ERROR: \w+Sanitizer"
 )
+REDIS_REPORT = re.compile(r"==> \S+:\d+ '.*' is not true|Guru Meditation: .*|crashed by signal: \d+")
 # What the crash handlers of Redis, MySQL, Go and glog write before a report that can have hundreds of lines.
 HANDLER_REPORT = re.compile(
     rf"{REDIS_REPORT.pattern}|got signal \d+ ;|^SIG(SEGV|BUS|ABRT): .*|^F\d{{4,8}} [\d:. ]+\S+:\d+\] .*"
@@ -88,11 +109,7 @@ def _find_java_root_cause(lines: Sequence[str], start: int) -> str | None:
     return cause
 
 
-def find_error_frame(error: str, lines: Sequence[str]) -> str | None:
-    """Returns the function or file in which an error occurred, or None if `lines` has no recognizable stack trace."""
-    text = "\n".join([*lines, ""])
-    _, has_traceback, traceback = text.rpartition(PYTHON_TRACEBACK_HEADING)
-    if has_traceback and error in traceback and (frame := re.search(PYTHON_FRAME, traceback)):
-        return frame[1]
-    content = text.encode()
-    return next((report.frame for report in find_log_errors(content, 0, len(content)) if report.message in error), None)
+def shorten_for_quoting(message: str) -> str:
+    """A path counts as one character. Otherwise the cut, and so the signature, would depend on the run's folder."""
+    line = " ".join(message.split())[:MAX_LINE_BYTES]
+    return "".join(PATH_OR_CHARACTER.findall(line)[:MAX_QUOTE_LENGTH])

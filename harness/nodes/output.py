@@ -11,20 +11,20 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.nodes.crash_kinds import get_exit_cause
+from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.crashes.record import Source
+from splitbrain.harness.nodes.crashes.released import read_released_details
 from splitbrain.harness.nodes.error_lines import (
-    HANDLER_REPORT,
+    ANSI_COLOUR_CODE,
     JSON_STACK_TRACE,
+    NETWORK_ERROR,
     TAIL_LINES,
-    find_error_frame,
-    find_first_error,
     join_error_lines,
     looks_like_error,
+    shorten_for_quoting,
 )
-from splitbrain.harness.nodes.exit_cause import Source, find_exit_cause
-from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
-from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE, shorten_for_quoting
-from splitbrain.harness.util.secrets.masking import mask_secrets_in_data
+from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
 
 STDOUT, STDERR = "stdout.log", "stderr.log"
 # How much of the end of a log is read, since a whole log can be gigabytes long. This is enough to hold a panic and the
@@ -33,7 +33,6 @@ TAIL_BYTES = 1 << 20
 # A plain line that is older than this at an exit has nothing to do with it.
 LAST_LINE_SECONDS = 1.0
 QUOTING_DETAILS = ("last_lines", "first_error", "handler_report", "cause")
-HANDLER_REPORT_LINES = 1000
 QUOTED_LINES = 3
 MAX_LINE_LENGTH = 400
 
@@ -114,13 +113,13 @@ class NodeOutput:
         return "", []
 
     def exit_details(self, seconds_since_exit: float = 0.0) -> dict[str, Any]:
-        """Collects clues to why the node exited: its last output, its first error, and its `ExitCause`."""
+        """Collects clues to why the node exited: its last output, from which `read_crash` reads the crash."""
         output = [
             {"lines": lines, "is_fresh": self._was_written_at_exit(name, seconds_since_exit)}
             for name in (STDERR, STDOUT)
             if (lines := self._read_tail_of_current_process(name))
         ]
-        return read_exit_details({"output": output})
+        return {"output": output, **read_released_details(output)}
 
     def has_reported_trap(self) -> bool:
         """Returns whether Go's runtime has ended the current process because of SIGTRAP."""
@@ -149,35 +148,18 @@ class NodeOutput:
             return []
 
 
-def read_exit_details(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the fields of an exit event with what follows from its `output`. Simulated nodes have none."""
-    if "output" not in fields:
-        return dict(fields)
-    details = {key: value for key, value in fields.items() if key not in {*QUOTING_DETAILS, "error_frame"}}
-    details["last_lines"] = next((stream["lines"][-TAIL_LINES:] for stream in fields["output"]), [])
-    causes = []
-    for stream in fields["output"]:
-        lines = stream["lines"]
-        if report := next(filter(None, map(HANDLER_REPORT.search, lines[-HANDLER_REPORT_LINES:])), None):
-            details.setdefault("handler_report", shorten_for_quoting(report[0]))
-        if "first_error" not in details and (error := find_first_error(lines)) is not None:
-            details["first_error"] = error
-            if frame := find_error_frame(error, lines):
-                details["error_frame"] = frame
-        cause = find_exit_cause(lines)
-        if cause and (cause.source < Source.LAST_LINE or stream["is_fresh"]):
-            causes.append(cause)
-    details["cause"] = msgspec.to_builtins(min(causes, key=lambda cause: cause.source, default=None))
-    return details
-
-
 def mask_exit_details(details: Mapping[str, Any]) -> dict[str, Any]:
     """`exit_details` keeps secrets, since exits are judged by it. This returns a copy to show or store."""
-    return {
+    masked = {
         key: mask_secrets_in_data(_strip_colours(value)) if key in QUOTING_DETAILS else value
         for key, value in details.items()
         if key != "output"
     }
+    if "crash" in details:
+        masked["crash"] = {
+            key: value if key == "kind" else mask_secrets_in_data(value) for key, value in details["crash"].items()
+        }
+    return masked
 
 
 def _strip_colours(value: object) -> object:
@@ -186,19 +168,30 @@ def _strip_colours(value: object) -> object:
     return ANSI_COLOUR_CODE.sub("", value) if isinstance(value, str) else value
 
 
+def quote_exit(fields: Mapping[str, Any]) -> str:
+    """Returns the line that most probably says why the node exited, or "" if it gave no reason."""
+    crash = read_crash(fields)
+    # Nothing shows which of the two it was.
+    if crash.source is Source.EARLIER_ERROR and not crash.site and crash.last_words[-1] not in crash.message:
+        return f"{crash.message} (and then: {crash.last_words[-1]})"
+    return crash.message
+
+
 def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:
     """Returns a node's first error, or else its last output lines, as text for a message.
 
     `details` is the result of `exit_details`. Returns None if the node wrote nothing.
     """
-    details = mask_exit_details(details)
-    cause = get_exit_cause(details)
-    if cause and (cause.source is Source.CRASH_REPORT or cause.sequel):
-        return f"its first error: {cause.quote}"
+    crash = read_crash(details)
+    quote, details = mask_secrets(crash.message), mask_exit_details(details)
+    if crash.source is Source.CRASH_REPORT or len(crash.gist) > 1:
+        return f"its first error: {quote}"
+    if not quote and find_exit_signal(details.get("code")) in CRASH_SIGNALS:
+        return "it logged no reason"
     last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
     error = details.get("first_error")
-    if cause and cause.quote != error and cause.quote not in map(shorten_for_quoting, last_lines[-1:]):
-        return f"its last words: {cause.quote}"
+    if quote and quote != error and quote not in map(shorten_for_quoting, last_lines[-1:]):
+        return f"its last words: {quote}"
     if error is None and not last_lines:
         return None
     if error is None:

@@ -76,7 +76,7 @@ class _Observer:
         sightings = []
         for signature, own_findings in findings.items():
             first = min(own_findings, key=get_time_ns)
-            failure = Failure(signature, self._select_conditions(first))
+            failure = Failure(signature, self._select_conditions(first), first.former_signatures)
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
         has_ended_early = log.interrupted or log.stopped_at_violation or log.abandoned_nodes or not log.completed

@@ -28,7 +28,7 @@ from splitbrain.harness.diagnosis.failure import (
     match_failure,
     needs_conditions,
 )
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, drop_offsets
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import fisher_exact_p_value
@@ -167,8 +167,10 @@ def _list_failures(result: RunResult) -> list[Failure]:
     if result.outcome != Outcome.VIOLATION:
         return []
     if result.observation and result.observation.sightings:
-        return [sighting.failure for sighting in result.observation.sightings]
-    return [*map(Failure, compute_violation_signatures(result.findings)), *map(identify, result.symptoms)]
+        failures = [sighting.failure for sighting in result.observation.sightings]
+    else:
+        failures = [*map(Failure, compute_violation_signatures(result.findings)), *map(identify, result.symptoms)]
+    return [Failure(drop_offsets(failure.signature), failure.conditions) for failure in failures]
 
 
 def _count_repeats(runs: Sequence[dict[str, ConditionSet]]) -> int:

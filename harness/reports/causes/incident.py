@@ -13,7 +13,7 @@ from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
-from splitbrain.harness.nodes.crash_kinds import quote_exit
+from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import (
     find_violating_operation,

@@ -19,11 +19,14 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.nodes.error_lines import CRASH_LINE, HANDLER_REPORT
-from splitbrain.harness.nodes.log_patterns import NETWORK_ERROR
-from splitbrain.harness.nodes.log_scanner import ANSI_COLOUR_CODE
+from splitbrain.harness.nodes.error_lines import (
+    ANSI_COLOUR_CODE,
+    CRASH_LINE,
+    HANDLER_REPORT,
+    HANDLER_REPORT_LINES,
+    NETWORK_ERROR,
+)
 from splitbrain.harness.nodes.log_times import read_timestamped_lines
-from splitbrain.harness.nodes.output import HANDLER_REPORT_LINES
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.operations import ELLIPSIS, format_value_without_quotes

@@ -9,7 +9,7 @@ from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.faults.step import LEADER_LINE, RECORDING_DELAY_NS, Effect, FaultStep, format_clause
-from splitbrain.harness.nodes.crash_kinds import quote_exit
+from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
 from splitbrain.harness.reports.causes.incident import Incident, Symptom, get_watch_name

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.faults.step import Effect, FaultStep
-from splitbrain.harness.nodes.crash_kinds import quote_exit
+from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
 from splitbrain.harness.reports.causes.observations import list_own_exits

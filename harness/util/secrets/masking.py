@@ -66,7 +66,7 @@ def mask_secrets_in_data(data: Any) -> Any:
     """Masks the strings in nested lists and in the values of dicts."""
     if isinstance(data, str):
         return mask_secrets(data)
-    if isinstance(data, list):
+    if isinstance(data, list | tuple):
         return list(map(mask_secrets_in_data, data))
     if isinstance(data, dict):
         return {key: mask_secrets_in_data(value) for key, value in data.items()}

@@ -26,7 +26,7 @@ from splitbrain.harness.adapters.declarations.consistency_levels import parse_co
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.stores import etcd, ovsdb
-from splitbrain.harness.nodes.log_scanner import scan_log
+from splitbrain.harness.nodes.crashes.log_scanner import scan_log
 from splitbrain.harness.util.errors import UsageError
 
 # Otherwise, several workers would install the same libraries at once.

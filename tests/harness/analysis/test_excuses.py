@@ -46,6 +46,7 @@ def test_table(run, fault, death, node, expected):
     findings = run.analyze_findings()
     if expected == "excused":
         (crash,) = run.analysis.excused_crashes
+        message = "" if death == "memory error" else message  # Its last line is routine.
         assert (findings, crash.node, crash.kind, crash.message, crash.count) == ([], node, death, message, 1)
     else:
         assert {finding.node for finding in findings} == {node}
@@ -195,4 +196,21 @@ def test_routine_error_does_not_displace_the_last_words(run):
     run.add_fault("clock", TARGET, 3, 5)
     run.exit_node(TARGET, 4, "[ERROR] a peer has a newer term\ngiving up\n", crashed=True)
     run.analyze_findings()
-    assert run.analysis.excused_crashes[0].message == "giving up (and before: [ERROR] a peer has a newer term)"
+    assert run.analysis.excused_crashes[0].message == "[ERROR] a peer has a newer term (and then: giving up)"
+
+
+@pytest.mark.parametrize("ignored", [(), ("gap",)])
+@pytest.mark.parametrize(
+    "output",
+    [
+        'Traceback (most recent call last):\n  File "s.py", line 3, in recover\nAssertionError: gap in the log\n',
+        "ERROR Assert failure: (log.cc:7) 'gap == 0'\n",
+        "kv: log.c:12: append: Assertion `!gap' failed.\n",
+    ],
+    ids=range(3),
+)
+def test_failed_assertion_counts_even_at_a_start(run, output, ignored):
+    run.exit_node(TARGET, 4, output, crashed=False, code=1)
+    assert [finding.outcome for finding in run.analyze_findings(log_ignore=ignored)] == (
+        [] if ignored else ["violation"]
+    )

@@ -69,6 +69,21 @@ CRASHES = [
     ("ERROR gap at 1\nERROR gap at 2\n", 1, "ERROR gap at #"),
     (JVM_CRASH, -6, "signal 6/SIGSEGV/in kv Get"),
 ]
+# `CRASHES` has the names of release 1.1. These have changed.
+CURRENT_NAMES = {
+    "kv a.c # cut Assertion `n > #' failed.": "Assertion `n > #' failed./in cut",
+    "signal 11/crashed by signal #/in applyEntry": "signal 11/crashed by signal #/at kv.so+0x28",
+    "signal 6/crashed by signal #/in applyEntry": "signal 6/crashed by signal #/at kv.so+0x28",
+    "signal 6/a.cc #] Check failed ok": "signal 6/a.cc #] Check failed ok/in kv::Log::Cut",
+    "signal 11/SIGSEGV/in kv Log Cut": "signal 11/SIGSEGV/in kv::Log::Cut",
+    "AssertionError/in cut": "AssertionError/in a.cut",
+    "panic the log has a gap at #": "panic the log has a gap at #/in main.apply",
+    "thread # panicked at # no entry": "panic no entry/in src a.rs",
+    "Exception in thread # EOFException in Log.read": "EOFException/in Log.read",
+    "ERROR AddressSanitizer SEGV in cut": "AddressSanitizer SEGV/in cut",
+    "ERROR sync failed EOFException": "EOFException/in C.d",
+    "signal 6/SIGSEGV/in kv Get": "signal 6/SIGSEGV/in kv::Get",
+}
 
 
 @pytest.fixture
@@ -81,7 +96,8 @@ def test_exit_has_one_name_whatever_came_before(run, output, code, name):
     run.exit_node("n1", 1, output, crashed=True, code=code)
     run.exit_node("n2", 2, ROUTINE + output, crashed=True, code=code)
     findings = run.analyze_findings()
-    assert [finding.part for finding in findings] == [name, name]
+    assert [finding.part for finding in findings] == [CURRENT_NAMES.get(name, name)] * 2
+    assert all(finding.former_signatures == (f"exit/{name}",) for finding in findings)
     assert not any("\x1b" in finding.evidence or "RAM" in finding.evidence for finding in findings)
 
 
@@ -96,7 +112,10 @@ def test_line_from_long_before_an_exit_does_not_name_it(run):
 def test_logged_crash_of_redis_keeps_its_released_name(run):
     run.write_output("n1", 1, BUG_REPORT.format(11))
     (finding,) = run.analyze_findings()
-    assert (finding.rule, finding.earlier_error) == ("crashed by signal # in applyEntry", "crashed by signal #")
+    assert (*finding.former_signatures, finding.earlier_error) == (
+        "log/crashed by signal # in applyEntry",
+        "crashed by signal #",
+    )
 
 
 def test_each_distinct_crash_of_a_node_is_a_finding(run):

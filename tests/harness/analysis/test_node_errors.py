@@ -9,7 +9,7 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_fai
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.error_signature import error_signature
-from splitbrain.harness.diagnosis.failure import identify
+from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.signatures import (
     compute_earlier_finding_signature,
     compute_violation_signatures,
@@ -119,6 +119,7 @@ def test_failed_start_gives_its_first_error_and_blames_no_fault(run):
     assert finding.lines == [
         "n2 could not start again",
         "its first error: panic: the log has a gap at 17",
+        "in main.apply",
         "exit status 2 at 2.0 s",
     ]
 
@@ -319,9 +320,10 @@ def test_known_error_covers_no_longer_error_that_begins_alike(ending, other_endi
 def test_io_errors_of_rust_are_told_apart(run):
     run.exit_node("n1", 1, 'Error: Io(Os { code: 17, kind: AlreadyExists, message: "File exists" })\n', crashed=True)
     run.exit_node("n2", 2, 'Error: Io(Os { code: 2, kind: NotFound, message: "No such file" })\n', crashed=True)
-    signatures = compute_violation_signatures(run.analyze_findings())
-    assert signatures == ("exit/Error Io(Os #)/AlreadyExists", "exit/Error Io(Os #)/NotFound")
-    assert lookup_failure_triage_status([KnownFailure("exit/Error Io(Os #)")], signatures[0], "kv") == "known"
+    first, second = map(identify, run.analyze_findings())
+    assert first.signature == 'exit/Error Io(Os (code #, kind AlreadyExists, message "File exists"))'
+    assert second.former_signatures == ("exit/Error Io(Os #)/NotFound",)
+    assert KnownFailure("exit/Error Io(Os #)").match(first, "kv") is Match.SAME
 
 
 def test_another_io_error_of_rust_is_not_the_same_violation(run):
@@ -345,9 +347,9 @@ def test_logged_io_errors_of_rust_do_not_hide_each_other(run):
     run.exit_node("n1", 1, error.format("NotFound"), crashed=True)
     run.write_output("n2", 2, error.format("AlreadyExists") + error.format("InvalidData"))
     assert set(compute_violation_signatures(run.analyze_findings(log_errors=("^Error",)))) == {
-        "exit/Error Io(Os #)/NotFound",
-        "log/Error Io(Os #)/AlreadyExists",
-        "log/Error Io(Os #)/InvalidData",
+        "exit/Error Io(Os (code #, kind NotFound, message #))",
+        "log/Error Io(Os (code #, kind AlreadyExists, message #))",
+        "log/Error Io(Os (code #, kind InvalidData, message #))",
     }
 
 

@@ -5,7 +5,7 @@ import json
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
-from splitbrain.harness.nodes.crash_kinds import CrashKind
+from splitbrain.harness.nodes.crashes.record import CrashKind
 from tests.support.harness.fake_campaign import FakeRunner, run_nightly_campaign
 
 CRASH = ExcusedCrash("n1", 0, CrashKind.ASSERTION, "exit/signal 6", "'a <b>' is not true", "it was exposed to disk-1")

@@ -176,8 +176,8 @@ def test_mark_holds_no_secret():
     assert mark([], target.make_sighting(LOST, None))[0].settings == ("sync=no",)
 
 
-def test_crash_with_a_message_needs_no_conditions():
-    (entry,) = mark([], see("exit/signal 6/the log is torn", "sync=no"))
+def test_crash_with_a_function_needs_no_conditions():
+    (entry,) = mark([], see("exit/signal 6/the log is torn/in cut", "sync=no"))
     assert (entry.settings, entry.provisional) == ((), False)
 
 

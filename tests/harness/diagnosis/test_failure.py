@@ -57,8 +57,14 @@ def test_power_cut_is_more_than_a_kill():
     assert (match_failure(kill, power), match_failure(power, kill)) == (SAME, OUTSIDE)
 
 
-def test_only_a_crash_with_a_message_needs_no_conditions():
-    assert not any(map(needs_conditions, ["kv: exit/signal 6/bad index", "log/bad index", "exit/status 3 is bad"]))
+def test_only_a_crash_with_a_function_needs_no_conditions():
+    assert not any(map(needs_conditions, ["kv: exit/signal 11/in cut", "log/bad index/in kv::cut"]))
+    assert all(
+        map(
+            needs_conditions,
+            ["exit/signal 11/at kv+0x1", "kv: exit/signal 6/bad index", "log/bad index", "exit/status 3 is bad"],
+        )
+    )
     assert all(map(needs_conditions, ["exit", "exit/signal 6", "exit/status 1", "liveness/reads/EOF", "log-matching"]))
 
 

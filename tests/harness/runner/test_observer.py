@@ -41,11 +41,11 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
     kills = [("kill", "kill", {"nodes": ["n1"]}, start, start + 0.5) for start in (first_kill_seconds, 28.0)]
     write_black_box_run(tmp_path, LOST_TRANSACTION, faults=kills, model="list-append", key="txn")
     (tmp_path / "checks" / "mine.json").unlink()
-    (tmp_path / "run.json").unlink()
     history = History.from_events(read_jsonl(tmp_path / "history.jsonl"))
     verdicts = {"mine": check(history, make_model("list-append"), Budget(seconds=60))}
     findings = [Finding(Outcome.VIOLATION, Check.HISTORY, subject="mine")]
     log = make_log(tmp_path)
+    (tmp_path / "run.json").unlink()
     analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], check_raft_events({}))
     _, suspect = observe_run(tmp_path, log, analysis, {"plan": {"nodes": 3}})
     assert (suspect and suspect.fault.id) == expected

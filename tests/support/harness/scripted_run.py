@@ -1,6 +1,8 @@
 """A run without processes, for tests of what the analysis makes of logs and exits."""
 
 import json
+import tempfile
+from pathlib import Path
 from types import SimpleNamespace
 
 from splitbrain.harness.analysis.analyze import analyze_run
@@ -59,3 +61,16 @@ class ScriptedRun:
         self.write_output("n3", 61, NIL)  # This panic happens during the shutdown, and must be ignored.
         self.analysis = analyze_run(self.log)
         return [finding for finding in self.analysis.findings if finding.check != "requirement"]
+
+
+def judge_crash(text, code, **fields):
+    """Returns the finding for a node that exits after this output."""
+    with tempfile.TemporaryDirectory() as folder:
+        run = ScriptedRun(Path(folder))
+        run.exit_node("n1", 1, text, crashed=True, code=code, **fields)
+        return run.analyze_findings()[0]
+
+
+def capture_stack(*functions, **more):
+    frames = enumerate(functions, start=0x100)
+    return {"frames": [{"module": "/bin/kv", "offset": offset, "function": name, **more} for offset, name in frames]}

@@ -5,8 +5,9 @@ import re
 import pytest
 
 from splitbrain.harness.analysis.logged_errors import suggest_ignore_pattern
-from splitbrain.harness.nodes.log_patterns import DEFAULT_PATTERNS
-from splitbrain.harness.nodes.log_scanner import scan_log
+from splitbrain.harness.nodes.crashes.log_scanner import scan_log
+from splitbrain.harness.nodes.crashes.released import find_logged_frame
+from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
 
 GO_STACK = (
     "\ngoroutine 7 [running]:\npanic({0x1, 0x2})\n\t/go/panic.go:8\nexample.org/kv/raft.(*Log).apply(0x0)\n\t/a.go:4\n"
@@ -109,21 +110,22 @@ def scan_log_content(tmp_path, content, patterns=()):
 @pytest.mark.parametrize("report, frame", BUG_REPORTS_WITH_FRAMES)
 def test_bug_report_is_found_once_with_its_stack_frame(tmp_path, report, frame):
     (error,) = scan_log_content(tmp_path, f"starting\n{report}serving\n")
-    assert (error.frame, error.may_be_deliberate) == (frame, False)
-    assert error.message in " ".join(report.split())
-    assert re.search(suggest_ignore_pattern(error), error.frame or error.message)
+    assert (find_logged_frame(error), error.pattern.may_be_deliberate) == (frame, False)
+    assert error.crash.message in " ".join(report.split())
+    assert re.search(suggest_ignore_pattern(error), f"{error.crash.site} {error.crash.message}")
 
 
 @pytest.mark.parametrize("report", ABORT_REPORTS)
 def test_abort_is_marked_as_possibly_deliberate(tmp_path, report):
     (error,) = scan_log_content(tmp_path, report)
-    assert error.may_be_deliberate
+    assert error.pattern.may_be_deliberate
 
 
 def test_every_default_pattern_has_an_example():
     lines = [report for report, _ in BUG_REPORTS_WITH_FRAMES] + ABORT_REPORTS
     examples = [text[start.start() :] for text in lines for start in re.finditer(r"(?m)^", text)]
-    untested = [pattern.marker for pattern in DEFAULT_PATTERNS if not any(map(pattern.report.match, examples))]
+    patterns = [pattern for runtime in RUNTIMES for pattern in runtime.patterns]
+    untested = [pattern.marker for pattern in patterns if not any(map(re.compile(pattern.report).match, examples))]
     assert untested == []
 
 
@@ -136,13 +138,13 @@ def test_extra_patterns_of_an_adapter_match_single_lines(tmp_path):
     errors = scan_log_content(
         tmp_path, "ok\n\x1b[31mDATA corrupt\x1b[0m at 7\r\ndata\ncorrupt", [r"(?i)^data\s+corrupt"]
     )
-    assert [(error.offset, error.message) for error in errors] == [(3, "DATA corrupt at 7")]
+    assert [(error.offset, error.crash.message) for error in errors] == [(3, "DATA corrupt at 7")]
 
 
 def test_binary_data_and_endless_lines_do_not_hide_an_error(tmp_path):
     noise = bytes(range(256)) * 4000 + b"panic: " * 500_000
     (error,) = scan_log_content(tmp_path, noise + b"\n" + ABORT_REPORTS[0].encode() + noise, ["corrupt"])
-    assert (error.offset, error.message) == (len(noise) + 1, "panic: the log has a gap")
+    assert (error.offset, error.crash.message) == (len(noise) + 1, "panic: the log has a gap")
 
 
 def test_truncated_log_has_no_errors(tmp_path):

@@ -12,36 +12,44 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.nodes.log_patterns import (
-    DEFAULT_PATTERNS,
-    EXPECTED_EXCEPTION_HINT,
+from splitbrain.harness.nodes.crash_kinds import classify_logged_error
+from splitbrain.harness.nodes.crashes.record import Crash
+from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
+from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime
+from splitbrain.harness.nodes.error_lines import (
+    ANSI_COLOUR_CODE,
     HOST_ERROR,
+    MAX_LINE_BYTES,
+    MAX_QUOTE_LENGTH,
     NETWORK_ERROR,
-    WARNING_LEVEL,
-    LogPattern,
+    shorten_for_quoting,
 )
 from splitbrain.harness.nodes.shortened_logs import iter_kept_parts
 
-# The default error patterns skip log lines longer than this, because such lines probably contain stored data. Patterns
-# that the adapter defines are still matched against the start of these lines.
-MAX_LINE_BYTES = 4096
 MAX_REPORT_BYTES = 8192
-MAX_QUOTE_LENGTH = 400
-PATH_OR_CHARACTER = re.compile(r"/[^\s:,;()\[\]\"']+|.")
 JAVA_CAUSE_PREFIX = b"Caused by: "
 # How many lines to search backwards for the log message that introduces a Java stack trace.
 MAX_HEADING_LINES = 5
-ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
+
+
+EXPECTED_EXCEPTION_HINT = re.compile(
+    r"\b(TRACE|DEBUG|INFO|FINE(R|ST)?)\b|(\[|level=)(trace|debug|info)\b|(?i:\bignor(e|ed|ing)\b)"
+)
+"""Matches log messages that have a level of INFO or lower, or that mention ignoring something.
+
+If such a message introduces a Java stack trace, the store expected the exception, so it does not count as a bug.
+"""
+
+WARNING_LEVEL = re.compile(r"\b(WARN|WARNING|ERROR|SEVERE|FATAL)\b")
 
 
 class LogError(msgspec.Struct, frozen=True):
     """Describes an error report in a log."""
 
     offset: int  # The byte offset in the log at which the error's first line starts.
-    message: str
-    frame: str | None = None  # `frame` names the function or file in which the error occurred.
-    may_be_deliberate: bool = False
-    is_declared: bool = False  # One of the adapter's patterns has matched.
+    crash: Crash
+    pattern: LogPattern | None = None  # None if one of the adapter's has matched
+    text: str = ""  # from which the crash was read
 
 
 def scan_log(path: Path, start: int, end: int, extra_patterns: Sequence[str] = ()) -> Iterator[LogError]:
@@ -67,7 +75,11 @@ def find_log_errors(
     content: bytes | mmap.mmap, start: int, end: int, extra_patterns: Sequence[str] = ()
 ) -> Iterator[LogError]:
     """Yields the errors in `content[start:end]`, in order."""
-    searches = [_find_error_reports(content, start, end, pattern) for pattern in DEFAULT_PATTERNS]
+    searches = [
+        _find_error_reports(content, start, end, runtime, pattern)
+        for runtime in RUNTIMES
+        for pattern in runtime.patterns
+    ]
     if extra_patterns:
         searches.append(_find_matching_lines(content, start, end, [re.compile(pattern) for pattern in extra_patterns]))
     previous_offset = -1
@@ -77,12 +89,14 @@ def find_log_errors(
         previous_offset = error.offset
 
 
-def _find_error_reports(content: bytes | mmap.mmap, start: int, end: int, pattern: LogPattern) -> Iterator[LogError]:
+def _find_error_reports(
+    content: bytes | mmap.mmap, start: int, end: int, runtime: Runtime, pattern: LogPattern
+) -> Iterator[LogError]:
     position = start
     while (position := content.find(pattern.marker, position, end)) >= 0:
         line_start = _find_line_start(content, start, position)
         if line_start is not None:
-            error = _parse_error_report(content, line_start, end, pattern)
+            error = _parse_error_report(content, line_start, end, runtime, pattern)
             if error is not None and not _is_expected_java_exception(content, start, error.offset):
                 yield error
         position = content.find(b"\n", position, end)
@@ -132,23 +146,21 @@ def _iter_lines_backwards(content: bytes | mmap.mmap, start: int, line_start: in
         line_start = previous_start
 
 
-def _parse_error_report(content: bytes | mmap.mmap, line_start: int, end: int, pattern: LogPattern) -> LogError | None:
+def _parse_error_report(
+    content: bytes | mmap.mmap, line_start: int, end: int, runtime: Runtime, pattern: LogPattern
+) -> LogError | None:
     text = _decode_log_text(content[line_start : min(end, line_start + MAX_REPORT_BYTES)])
-    match = pattern.report.match(text)
+    match = re.match(pattern.report, text)
     if match is None:
         return None
     message = match.groupdict().get("error") or text.partition("\n")[0]
     if HOST_ERROR.search(message) or (pattern.may_be_deliberate and NETWORK_ERROR.search(message)):
         return None
-    frame = _find_stack_frame(match, pattern)
-    return LogError(line_start, shorten_for_quoting(message), frame, pattern.may_be_deliberate)
-
-
-def _find_stack_frame(report: re.Match[str], pattern: LogPattern) -> str | None:
-    stack_start = report.start("stack") if "stack" in pattern.report.groupindex else 0
-    if pattern.frame and (frame := pattern.frame.search(report.string, stack_start)):
-        return frame[1]
-    return None
+    text = text[match.start("stack") : match.end()] if "stack" in match.re.groupindex else text
+    crash, message = runtime.read(text), shorten_for_quoting(message)
+    kind = classify_logged_error(message, may_be_deliberate=pattern.may_be_deliberate)
+    crash = msgspec.structs.replace(crash, kind=kind, message=message, gist=crash.gist or (message,))
+    return LogError(line_start, crash, pattern, text)
 
 
 def _find_matching_lines(
@@ -161,7 +173,9 @@ def _find_matching_lines(
         for pattern in patterns:
             if match := pattern.search(line):
                 quote_start = 0 if match.end() <= MAX_QUOTE_LENGTH else match.start()
-                yield LogError(start, shorten_for_quoting(line[quote_start:]), is_declared=True)
+                message = shorten_for_quoting(line[quote_start:])
+                kind = classify_logged_error(message, is_declared=True)
+                yield LogError(start, Crash(kind=kind, message=message, gist=(message,)))
                 break
         start = line_end + 1
 
@@ -169,9 +183,3 @@ def _find_matching_lines(
 def _decode_log_text(raw: bytes) -> str:
     text = raw.decode(errors="replace").replace("\r", "")
     return ANSI_COLOUR_CODE.sub("", text) if "\x1b" in text else text
-
-
-def shorten_for_quoting(message: str) -> str:
-    """A path counts as one character. Otherwise the cut, and so the signature, would depend on the run's folder."""
-    line = " ".join(message.split())[:MAX_LINE_BYTES]
-    return "".join(PATH_OR_CHARACTER.findall(line)[:MAX_QUOTE_LENGTH])

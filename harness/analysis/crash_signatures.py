@@ -1,0 +1,52 @@
+"""Names a crash after its gist and its site, as in `signal 6/the log has a gap at #/in Log.append`."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec.structs import replace
+
+from splitbrain.harness.diagnosis.error_signature import mask_crash_message
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.nodes.crash_kinds import find_exit_signal
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, shorten_for_quoting
+from splitbrain.harness.util.secrets.masking import mask_secrets, mask_strong_secrets
+
+MAX_LAST_WORDS = 10
+FOLDERS = re.compile(r"(?<![\w/])/\S*/")
+NUMBERS = re.compile(r"\b\w*\d\w*(?:[ ,.:/+-]+\w*\d\w*)*")
+
+
+def name_exit(crash: Crash, status: int | None) -> str:
+    # It depends on a program's settings whether a panic ends in a signal.
+    exit_signal = None if CRASH_LINE.search(crash.message) else find_exit_signal(status)
+    parts = [f"signal {exit_signal}" if exit_signal else "", name_crash(crash)]
+    return "/".join(filter(None, parts)) or f"status {status or 0}"
+
+
+def name_crash(crash: Crash) -> str:
+    return "/".join(filter(None, [name_gist(crash), name_site(crash)]))
+
+
+def name_gist(crash: Crash) -> str:
+    parts = filter(None, (mask_crash_message(shorten_for_quoting(part)) for part in crash.gist))
+    return "/".join(re.sub(r"^(in|at) ", lambda word: word[0].title(), part) for part in parts)  # unlike a site
+
+
+def name_site(crash: Crash) -> str:
+    """An offset holds only within one build, so it is left out if the store has given a reason."""
+    has_reason = crash.gist and crash.kind is not CrashKind.MEMORY_ERROR and not re.search("signal|SIG", crash.message)
+    return "" if has_reason and "+0x" in crash.site else mask_strong_secrets(crash.site).replace("/", " ")
+
+
+def add_crash_details(finding: Finding, first: Crash, *repeats: Crash) -> Finding:
+    last_words = dict.fromkeys(_mask_last_words(crash) for crash in (first, *repeats) if not crash.is_identified)
+    stack = tuple(mask_secrets(str(frame)) for frame in first.stack)
+    return replace(finding, stack=stack, last_words=tuple(last_words)[:MAX_LAST_WORDS])
+
+
+def _mask_last_words(crash: Crash) -> str:
+    """Hides only numbers and folders, since what the signature hides may be what tells two bugs apart."""
+    lines = (NUMBERS.sub("#", FOLDERS.sub("", mask_secrets(line))) for line in crash.last_words or [crash.message])
+    return " / ".join(dict.fromkeys(filter(None, [*lines, crash.site]))) or "nothing"

@@ -1,0 +1,219 @@
+"""Reads the crash that has ended a process, from its last output, its exit status and its captured stack.
+
+A runtime's own report comes first. Otherwise the layout is a logger's or a signal handler's: then the message is the
+process's last words, and a stack counts only if it stands next to them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import takewhile
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.nodes.crash_kinds import ABORT_SIGNALS, classify_crash, find_exit_signal
+from splitbrain.harness.nodes.crashes.last_words import (
+    REPORT_LINES,
+    SHUTDOWN,
+    find_last_words,
+    has_low_level,
+    list_notable_lines,
+)
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
+from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
+from splitbrain.harness.nodes.crashes.runtimes.native import BACKTRACE_FRAME, NATIVE
+from splitbrain.harness.nodes.crashes.runtimes.native_frames import make_frame
+from splitbrain.harness.nodes.crashes.runtimes.runtime import Runtime
+from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_site, find_site
+from splitbrain.harness.nodes.error_lines import (
+    ANSI_COLOUR_CODE,
+    FATAL_LEVEL,
+    MAX_LINE_BYTES,
+    NETWORK_ERROR,
+    join_error_lines,
+    looks_like_error,
+    shorten_for_quoting,
+)
+from splitbrain.harness.stacks.native_stack import NativeStack
+
+MAX_REPORT_LINES = 400
+MAX_LATE_LINES = 5  # Other threads may still log while a process ends.
+MAX_MESSAGE_LINES = 2
+MAX_LAST_WORDS = 4
+
+SIGNAL_REPORT = re.compile(
+    r"(?i:crashed by|got|received|caught|fatal|unexpected) signal:? \(?(?:[4678]|11|Aborted|Segmentation fault)\b"
+    r"|^Aborting on\b|^Segmentation fault on\b"
+    r"|(?:(?<=^\*\*\* )|(?<=signal )|(?<=eceived )|(?<=aught ))SIG(?:SEGV|BUS|ABRT|ILL|FPE)\b"
+)
+ABORT = re.compile(r"\b[46]$|ABRT|ILL|Abort")
+FATAL_LINE = re.compile(
+    rf"(?i:{FATAL_LEVEL.pattern}|\b(assert(ion)?|invariant|check) fail)|\b(SEVERE|CRIT|EMERG|FTL)\b|^=CRASH REPORT"
+    r"|^Exception in thread |\d [CF] \| |\"s\":\"F\""
+)
+STACK_HEADING = re.compile(r"(?i)(^|[^\w ] *|(panic|error|fatal) +)(stack ?)?(back)?trace( below| follows)?\W*$")
+# Banners, lines that are only a logger's prefix, and the parts of stacks that are not indented
+DECORATION = re.compile(
+    r"([#=*-])\1{3}[^#=*\d-]*(?i:summary|info|trace|dump|report)[^#=*\d-]*\1{4,}$|aborting after"
+    r"|^\d\S* \w\W+\[\w+\]\s*$|^note: .*RUST_BACKTRACE|^(0x\w+|#\d+ )|\) ?\[0x\w+\]$|^goroutine \d+ |^created by "
+    r"|^[\w./-]+\.[\w.*()\[\]]+(\(.*\))?$(?<!Exception)(?<!Error)"
+)
+
+
+def read_crash(fields: Mapping[str, Any]) -> Crash:
+    """Takes the fields of an exit event. Once recorded, those have the crash instead of the output."""
+    if "crash" in fields:
+        return msgspec.convert(fields["crash"], Crash)
+    exit_signal = find_exit_signal(fields.get("code"))
+    streams = list(_list_streams(fields))
+    crashes = (crash for lines, is_fresh in streams for crash in _read_stream(lines, is_fresh=is_fresh))
+    possible = (
+        crash for crash, may_be_unrelated in crashes if not may_be_unrelated or _fits_signal(crash, exit_signal)
+    )
+    crash = min(possible, key=lambda crash: crash.source, default=Crash(source=Source.NOWHERE))
+    crash = replace(crash, kind=classify_crash(crash, fields))
+    if exit_signal and not crash.stack:
+        crash = _add_final_stack(crash, [lines for lines, is_fresh in streams if is_fresh])
+    if "stack" in fields:
+        crash = _add_captured_stack(crash, msgspec.convert(fields["stack"], NativeStack))
+    if crash.is_identified:
+        return crash
+    words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
+    return replace(crash, last_words=tuple(dict.fromkeys(filter(None, [*words, crash.message]))))
+
+
+def _list_streams(fields: Mapping[str, Any]) -> Iterator[tuple[list[str], bool]]:
+    """A simulated node has only its last lines, and a run of an earlier release also the line that it chose."""
+    error = (fields.get("cause") or {}).get("message") or fields.get("first_error")
+    substitute = {"lines": [error] if error else fields.get("last_lines", ()), "is_fresh": True}
+    for stream in fields.get("output", [substitute]):
+        yield [ANSI_COLOUR_CODE.sub("", line[:MAX_LINE_BYTES]) for line in stream["lines"]], stream["is_fresh"]
+
+
+def _fits_signal(crash: Crash, exit_signal: int | None) -> bool:
+    """A program announces an abort just before it, and other signals not at all."""
+    is_routine = crash.source is Source.LAST_LINE and NETWORK_ERROR.search(crash.message)
+    is_announcement = crash.source is not Source.EARLIER_ERROR and not is_routine
+    return exit_signal is None or (exit_signal in ABORT_SIGNALS and is_announcement)
+
+
+def _read_stream(lines: list[str], *, is_fresh: bool) -> Iterator[tuple[Crash, bool]]:
+    """Yields what may have ended the process, and whether a process can also outlive that."""
+    found = [(index, runtime) for runtime in RUNTIMES if (index := _find_report(runtime, lines)) is not None]
+    for index, runtime in sorted(found, key=lambda each: (each[1].is_survivable(lines[each[0]]), each[0])):
+        crash = _read_report(runtime, lines, index)
+        is_survivable = runtime.is_survivable(lines[index])
+        yield replace(crash, source=Source.EARLIER_ERROR) if is_survivable and not is_fresh else crash, is_survivable
+    lines = lines[-REPORT_LINES:]
+    if (index := _find_signal_report(lines)) is not None:
+        yield _read_signal_report(lines, index), False
+    elif not found and (words := _read_last_words(lines)) and (is_fresh or words.source < Source.LAST_LINE):
+        yield words, True
+
+
+def _find_report(runtime: Runtime, lines: Sequence[str]) -> int | None:
+    """Returns the first that the process has not outlived. Later ones tend to be its effects."""
+    for index in runtime.list_headings(lines):
+        if not (runtime.is_survivable(lines[index]) and _has_outlived(lines, index)):
+            return index
+    return None
+
+
+def _has_outlived(lines: Sequence[str], index: int) -> bool:
+    later = [line for line in lines[index + 2 :] if line[:1].strip()]
+    routine = list(filter(has_low_level, later))
+    if not routine or any(map(SHUTDOWN.search, routine[:MAX_LATE_LINES])):
+        return False
+    return len(routine) > MAX_LATE_LINES or (looks_like_error(later[-1]) and not SHUTDOWN.search(later[-1]))
+
+
+def _read_report(runtime: Runtime, lines: Sequence[str], index: int) -> Crash:
+    crash = runtime.read("\n".join(lines[index : index + MAX_REPORT_LINES]))
+    message = shorten_for_quoting(crash.message) or join_error_lines(lines, index)
+    kind = CrashKind.ASSERTION if runtime.bugs and runtime.bugs.search(message) else runtime.kind
+    return replace(crash, kind=kind, message=message, gist=crash.gist or (message,))
+
+
+def _find_signal_report(lines: Sequence[str]) -> int | None:
+    return next((index for index, line in enumerate(lines) if SIGNAL_REPORT.search(line)), None)
+
+
+def _read_signal_report(lines: Sequence[str], index: int) -> Crash:
+    heading = SIGNAL_REPORT.findall(lines[index])[0]
+    crash = replace(NATIVE.read("\n".join(lines[index : index + MAX_REPORT_LINES])), kind=CrashKind.ABORT)
+    words = _read_last_words(lines[:index]) if ABORT.search(heading) else None
+    if words and words.source <= Source.LAST_ERROR:
+        return replace(crash, message=words.message, gist=words.gist)
+    return replace(crash, message=heading, gist=(heading,) if crash.site else ())
+
+
+def _read_last_words(lines: Sequence[str]) -> Crash | None:
+    plain = _blank_decoration(lines)
+    found = find_last_words(plain, FATAL_LINE)
+    if found is None:
+        return None
+    index, words = found
+    crash = _read_adjacent_stack(lines, plain, index)
+    is_routine = words.source >= Source.EARLIER_ERROR and NETWORK_ERROR.search(words.quote)
+    later = list_notable_lines(plain[index + 2 :])
+    is_doubtful = is_routine or (len(later) > MAX_MESSAGE_LINES and not any(map(SHUTDOWN.search, later)))
+    return replace(
+        crash,
+        message=shorten_for_quoting(crash.message) or words.quote,
+        gist=crash.gist or tuple(filter(None, (words.message, words.sequel))),
+        site=doubt_site(crash.site) if is_doubtful or _has_outlived(lines, index) else crash.site,
+        source=words.source,
+    )
+
+
+def _blank_decoration(lines: Sequence[str]) -> list[str]:
+    return ["" if DECORATION.search(line) or STACK_HEADING.search(line) else line for line in lines]
+
+
+def _read_adjacent_stack(lines: Sequence[str], plain: Sequence[str], index: int) -> Crash:
+    """The stack may be a field of the message's line, follow it, or precede it under a heading of its own."""
+    texts = ["\n".join(lines[index : index + MAX_REPORT_LINES])]
+    if "\\n" in lines[index]:
+        texts.append(
+            re.sub(r'\\n|(?<!\\)"', "\n", re.sub(r'^.*?"(?=[^"]*\\n)', "\n", lines[index])).replace("\\t", "\t")
+        )
+    start = next((other + 1 for other in reversed(range(index)) if plain[other][:1].strip()), 0)
+    texts += ["\n".join(lines[other:index]) for other in range(start, index) if STACK_HEADING.search(lines[other])]
+    return next((crash for text in texts for runtime in RUNTIMES if (crash := runtime.read(text)).stack), Crash())
+
+
+def _list_last_words(lines: Sequence[str], message: str) -> list[str]:
+    """Returns the lines around the message, or else the last ones."""
+    lines = lines[-REPORT_LINES:]
+    notable = list_notable_lines(_blank_decoration(lines[: _find_signal_report(lines)]))
+    notable = list(map(shorten_for_quoting, notable))
+    end = next((index + MAX_LAST_WORDS - 1 for index, line in enumerate(notable) if line in message), len(notable))
+    return notable[:end][-MAX_LAST_WORDS:]
+
+
+def _add_final_stack(crash: Crash, streams: Sequence[Sequence[str]]) -> Crash:
+    """A signal handler may print a stack without any heading."""
+    for lines in streams:
+        frames = list(takewhile(BACKTRACE_FRAME.match, reversed(lines[-MAX_REPORT_LINES:])))
+        if (printed := NATIVE.read("\n".join(reversed(frames)))).stack:
+            return replace(crash, stack=printed.stack, site=printed.site)
+    return crash
+
+
+def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
+    stack = tuple(
+        make_frame(
+            each.function or "",
+            each.module,
+            hex(each.offset) if each.module else "",
+            f"{each.file}:{each.line}" if each.file else "",
+        )
+        for each in captured.frames
+    )
+    site = find_site(stack, is_overflow=len(stack) >= MAX_FRAMES and crash.kind is CrashKind.MEMORY_ERROR)
+    if crash.is_identified or not site:
+        return crash if len(crash.stack) > 1 or not stack else replace(crash, stack=stack)
+    return replace(crash, stack=stack, site=site)

@@ -1,0 +1,1 @@
+"""One reader for the crash reports of each runtime."""

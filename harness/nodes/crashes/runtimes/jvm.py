@@ -1,0 +1,61 @@
+"""Reads the exceptions of the JVM. The last cause of an exception counts, since many causes share one wrapper."""
+
+from __future__ import annotations
+
+import re
+
+from splitbrain.harness.nodes.crashes.record import Crash, Frame
+from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
+from splitbrain.harness.nodes.crashes.site import find_site
+
+# These always show a bug, whatever the input or the fault, even if the program only logs them.
+BUGS = "NullPointerException|AssertionError|ClassCastException|ConcurrentModificationException"
+LOGGED_BUG = rf"(?:Caused by: )?(?P<error>java\.(?:lang|util)\.(?:{BUGS})\b.*)\n\s+at "
+# A correct parser can run into these while it reads a truncated file, so they count only if they are uncaught.
+UNCAUGHT_BUGS = (
+    rf"{BUGS}|\w*IndexOutOfBoundsException|ArithmeticException|NegativeArraySizeException|StackOverflowError"
+)
+
+TRACE = re.compile(r"(?:.*\n){1,4}?(?:[ \t]+at .*\n)(?:[ \t].*\n|Caused by: (?:.*\n){1,4}?(?=[ \t]))*")
+EXCEPTION = re.compile(r"(?m)(?:^|(?<=\" ))(?:\w+\.)+[A-Z][\w$]*(?:: .*|$)|\b(?:\w+\.)+[\w$]*(?:Exception|Error)\b.*")
+FRAME = re.compile(
+    r"(?m)^[ \t]+at (?:[\w.@-]*/)*(?P<name>[\w.$<>-]+)\((?P<file>[\w$]+\.\w+(?::\d+)?|Native Method|Unknown Source)\).*"
+)
+STANDARD = re.compile(
+    r"(javax?|jdk|sun|com\.sun|scala|kotlinx?|clojure|org\.slf4j|ch\.qos|org\.apache\.(log4j|logging|commons)"
+    r"|com\.google\.(common|protobuf)|io\.netty)\."
+)
+GENERATED = re.compile(r"(?<=\.)(lambda|\$anonfun)\$|\$\d+|__\d+")
+
+
+def read(text: str) -> Crash:
+    trace = TRACE.match(f"{text}\n")
+    causes = re.split(r"(?m)^Caused by: ", trace[0])[::-1] if trace else []
+    # A cause lists only the frames that its wrapper lacks.
+    stacks = [tuple(map(_make_frame, match_stack(FRAME, cause, within_lines=4))) for cause in causes]
+    stack = tuple(frame for frames in stacks for frame in frames)
+    if not stack:
+        return Crash()
+    gist = tuple(EXCEPTION.findall(re.split(r"\n[ \t]+at ", causes[0])[0])[-1:])
+    return Crash(gist=gist, stack=stack, site=find_site(stack, is_overflow="StackOverflowError" in causes[0]))
+
+
+def _make_frame(match: re.Match[str]) -> Frame:
+    function = ".".join(GENERATED.sub("", match["name"]).split(".")[-2:])
+    return Frame(function, match["file"], choose_origin(runtime=STANDARD.match(match["name"])))
+
+
+JVM = Runtime(
+    re.compile(r"^Exception in thread \"main\""),
+    read,
+    patterns=(
+        LogPattern(b"java.lang.", LOGGED_BUG),
+        LogPattern(b"java.util.Concurrent", LOGGED_BUG),
+        LogPattern(
+            b"Exception in thread ",
+            rf"Exception in thread \".*\" (?P<error>java\.\w+\.(?:{UNCAUGHT_BUGS})\b.*)\n\s+at ",
+        ),
+    ),
+    survivable=re.compile("Exception"),
+    bugs=re.compile(rf"^Exception in thread .*\bjava\.\w+\.({UNCAUGHT_BUGS})\b"),
+)

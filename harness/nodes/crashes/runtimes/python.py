@@ -1,0 +1,87 @@
+"""Reads the tracebacks of Python, and the stacks of its `faulthandler`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame
+from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
+from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_site, find_site
+from splitbrain.harness.nodes.error_lines import looks_like_error
+
+BUGS = (
+    "AssertionError|AttributeError|IndexError|KeyError|NameError|RecursionError|TypeError|UnboundLocalError"
+    "|ZeroDivisionError"
+)
+STACK = r"Traceback \(most recent call last\):\n(?: .*\n)+"
+CHAIN = r"\n\n(?:During handling of the above exception|The above exception was the direct cause).*\n\n"
+# An AssertionError is a bug anywhere in a chain of exceptions. Any other counts only as the last one, because a correct
+# program may catch a KeyError, for example, and raise a different error.
+ERROR = rf"AssertionError\b.*|(?:{BUGS})\b.*(?!.*{CHAIN})"
+TRACEBACK_OF_BUG = rf"(?:{STACK}\S.*{CHAIN})*?(?P<stack>{STACK})(?P<error>{ERROR})"
+
+MAX_MESSAGE_LINES = 3
+FATAL_ERROR = "Fatal Python error: "
+TRACEBACK = re.compile(rf"(?:.*\n){{0,2}}?.*(?P<stack>{STACK})(?P<error>\S.*)(?:(?:\n.+){{0,9}}?(?P<link>{CHAIN}))?")
+GROUP_MEMBER = re.compile(r"(?m)^( +\| )Traceback .*\n(?:\1.*\n?)+")
+FRAME = re.compile(r'(?m)^  File "(?P<file>.*)", line (?P<line>\d+),? in (?P<name>\S+)')
+DEPENDENCY = re.compile(r"/(site|dist)-packages/")
+STANDARD = re.compile(r"/lib(64)?/python[\d.]+t?/(?!(site|dist)-packages/)|^<frozen ")
+
+
+def read(text: str) -> Crash:
+    if text.startswith(FATAL_ERROR):
+        current = text[max(0, text.find("Current thread ")) :]
+        stack = tuple(map(_make_frame, match_stack(FRAME, current, within_lines=4)))
+        return Crash(stack=stack, site=doubt_site(find_site(stack)))  # The bug is in the native code below.
+    if "Exception Group Traceback" in text.partition("\n")[0] and (member := GROUP_MEMBER.search(text)):
+        text = member[0].replace(member[1], "")
+    cause = last = TRACEBACK.match(text)
+    if cause is None or last is None:
+        return Crash()
+    while last["link"] and (following := TRACEBACK.match(text, last.end())):
+        if "During handling" in last["link"] and not cause["error"].startswith("AssertionError"):
+            cause = following
+        last = following
+    frames = [frame for part in (last, cause)[last is cause :] for frame in FRAME.finditer(part["stack"])]
+    stack = tuple(map(_make_frame, reversed(frames[-MAX_FRAMES:])))
+    message = last["error"] if last is cause else f"{last['error']} (from {cause['error']})"
+    site = find_site(stack, is_overflow=cause["error"].startswith("RecursionError"))
+    return Crash(message=message, gist=(cause["error"],), stack=stack, site=site)
+
+
+def _make_frame(match: re.Match[str]) -> Frame:
+    file = match["file"]
+    module = file.removesuffix(".py").removesuffix("/__init__").rpartition("/")[2]
+    is_unnamed = re.fullmatch(r"<(lambda|genexpr|\w+comp)>", match["name"])
+    origin = choose_origin(runtime=is_unnamed or STANDARD.search(file), library=DEPENDENCY.search(file))
+    return Frame(f"{module}.{match['name']}", f"{file}:{match['line']}", origin)
+
+
+class _Python(Runtime):
+    def list_headings(self, lines: Sequence[str]) -> list[int]:
+        """Healthy programs log tracebacks, so only a chain that ends the output counts."""
+        headings = super().list_headings(lines)
+        if not headings or lines[headings[-1]].startswith(FATAL_ERROR):
+            return headings[-1:]
+        after_error = [line for line in lines[headings[-1] + 1 :] if line[:1].strip()][1:]
+        if len(after_error) > MAX_MESSAGE_LINES or any(
+            looks_like_error(line) or "----" in line for line in after_error
+        ):
+            return []
+        return [index for index in headings if not re.match(CHAIN, f"\n\n{lines[max(0, index - 2)]}\n\n")][-1:]
+
+
+PYTHON = _Python(
+    re.compile(rf"^(  \+ Exception Group )?Traceback \(most recent call last\):|^{FATAL_ERROR}"),
+    read,
+    patterns=(
+        LogPattern(b"Exception in thread ", rf"Exception in thread .*:\n{TRACEBACK_OF_BUG}"),
+        LogPattern(b"Task exception was never", rf".*Task exception was never retrieved\n.*\n{TRACEBACK_OF_BUG}"),
+        LogPattern(FATAL_ERROR.encode(), FATAL_ERROR),
+    ),
+    survivable=re.compile("Traceback"),
+    bugs=re.compile(rf"^({BUGS})\b"),
+    kind=CrashKind.DELIBERATE_EXIT,
+)

@@ -1,0 +1,129 @@
+"""Tests which crashes a mark or a stored scenario covers, whichever release has written it."""
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.compare.violations import BuildFailures, Excess
+from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Match, identify
+from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
+from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
+from tests.support.harness.crash_logs.recorder import HERE, read_logs
+from tests.support.harness.fake_campaign import make_result_with_findings, run_campaign_with_findings
+from tests.support.harness.scripted_run import capture_stack, judge_crash
+
+EVIDENCE_OF_1_1 = 'evidence = ["needs no conditions: its message identifies it"]\n'
+FORMER_SIGNATURES = {
+    "go-nil-map": "exit/panic assignment to entry in nil map",
+    "rust-unwrap": "exit/thread # (#) panicked at store.rs # called `Option unwrap()` on a `None` value in store.rs",
+    "jvm-logged": "exit/EOFException",
+    "silent": "exit/signal 11",
+}
+
+
+def list_crashes(name):
+    """Returns one crash, the same after a rebuild, and another one with the same message."""
+    if name == "silent":
+        return [judge_crash("", -11, stack=capture_stack(function, "main")) for function in ("load", "load", "apply")]
+    return [judge_crash(*log) for log in read_logs(HERE / f"logs/{name}.txt")]
+
+
+def run_night(folder, *findings):
+    return [group.status for group in run_campaign_with_findings(folder, *([each] for each in findings)).groups]
+
+
+def triage(folder, **options):
+    list_or_mark_campaign_failures("nightly", results=str(folder / "results"), **options)
+    return read_known_failures(folder / "known.toml")
+
+
+def write_old_mark(folder, signature, more=""):
+    (folder / "known.toml").write_text(f'[[failure]]\nsignature = "{signature}"\n{more}')
+
+
+@pytest.mark.parametrize("name", FORMER_SIGNATURES)
+def test_mark_covers_its_crash_after_a_rebuild_but_not_another_function(tmp_path, name):
+    first, moved, other = list_crashes(name)
+    run_night(tmp_path, first)
+    (entry,) = triage(tmp_path, known_="all")
+    assert "needs no conditions" in entry.evidence[0]
+    assert (run_night(tmp_path, moved), run_night(tmp_path, other)) == (["known"], ["new"])
+
+
+@pytest.mark.parametrize("more", ["", EVIDENCE_OF_1_1], ids=["1.0", "1.1"])
+@pytest.mark.parametrize("name", FORMER_SIGNATURES)
+def test_old_mark_covers_what_it_covered_and_warns_of_several_crashes(tmp_path, capsys, name, more):
+    first, _, other = list_crashes(name)
+    write_old_mark(tmp_path, FORMER_SIGNATURES[name], more)
+    for finding in (first, other):
+        assert run_night(tmp_path, finding) == ["known"]
+        triage(tmp_path)
+        assert ("2 different crashes" in capsys.readouterr().out) == (finding is other)
+    write_old_mark(tmp_path, FORMER_SIGNATURES[name], f'{more}status = "fixed"\n')
+    assert run_night(tmp_path, other) == ["back"]
+
+
+def test_one_crash_under_an_old_mark_can_be_marked_as_fixed(tmp_path):
+    first, _, other = list_crashes("silent")
+    write_old_mark(tmp_path, "exit/signal 11", EVIDENCE_OF_1_1)
+    run_night(tmp_path, first)
+    triage(tmp_path, fixed="all")
+    assert (run_night(tmp_path, first), run_night(tmp_path, other)) == (["back"], ["known"])
+
+
+def test_campaign_of_an_earlier_release_can_be_marked_after_the_upgrade(tmp_path):
+    crash = list_crashes("silent")[0]
+    run_night(tmp_path, replace(crash, part="signal 11", former_signatures=()))
+    triage(tmp_path, known_="all")
+    assert run_night(tmp_path, crash) == ["known"]
+
+
+def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_stack(tmp_path):
+    run_night(tmp_path, judge_crash("", -11))
+    triage(tmp_path, known_="all")
+    assert run_night(tmp_path, list_crashes("silent")[0]) == ["new"]
+
+
+def test_unknown_layout_is_not_called_identified_and_shows_its_last_words(tmp_path, capsys):
+    one, other = (judge_crash(f"{reason} at 17\nFATAL giving up\n", 1) for reason in ("torn record", "stale term"))
+    run_night(tmp_path, one)
+    (entry,) = triage(tmp_path, known_="all")
+    assert entry.evidence == ("none yet for further conditions",)
+    assert run_night(tmp_path, other) == ["known"]
+    capsys.readouterr()
+    triage(tmp_path)
+    output = capsys.readouterr().out
+    assert all(words in output for words in ("not identified", "torn record at #", "stale term at #"))
+
+
+@pytest.mark.parametrize("name", FORMER_SIGNATURES)
+def test_shrunk_and_kept_scenario_of_an_earlier_release_recognizes_its_crash(tmp_path, name):
+    stored = replace(generate_scenario(Plan()), failure=FailedCheck("exit"), signature=FORMER_SIGNATURES[name])
+    (tmp_path / "scenario.json").write_bytes(encode_portable_scenario(stored, tmp_path))
+    assert "scenario.json" in save_failure_as_regression_test(tmp_path, tmp_path / "regressions.toml")
+    scenario = load_run_or_scenario_to_replay(tmp_path, str(tmp_path / "scenario.json")).scenario
+    expected, crash = find_expected_failure(scenario), list_crashes(name)[0]
+    assert has_headline(expected, [crash])
+    assert match_run(expected, [judge_crash("FATAL giving up\n", 1)]) is Match.DIFFERENT
+    assert BisectedFailure(expected).count_runs([make_result_with_findings(Plan(), crash)]) == (1, 0)
+
+
+def test_offset_tells_crashes_apart_only_within_one_build(tmp_path):
+    first = judge_crash("", -11, stack=capture_stack(None, build_id="aa11"))
+    other, rebuilt = (
+        judge_crash("", -11, stack=capture_stack("memcpy", None, build_id=id_)) for id_ in ("aa11", "bb22")
+    )
+    run_night(tmp_path, first)
+    (entry,) = triage(tmp_path, known_="all")
+    assert entry.evidence == ("none yet for further conditions",)
+    assert (run_night(tmp_path, other), run_night(tmp_path, rebuilt)) == (["new"], ["known"])
+    a, b = ([make_result_with_findings(Plan(), each)] for each in (first, rebuilt))
+    assert Excess(BuildFailures(b), BuildFailures(a)).failures == []
+    assert BisectedFailure(identify(first)).count_runs(b) == (1, 0)
