@@ -15,7 +15,8 @@ RUN . /etc/os-release \
         "$DEBIAN_SECURITY_MIRROR" "$VERSION_CODENAME-security" > /etc/apt/sources.list \
     && apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        ca-certificates curl docker-buildx docker-cli docker-compose docker.io git golang-go procps python3-venv \
+        binutils ca-certificates curl docker-buildx docker-cli docker-compose docker.io elfutils git golang-go \
+        procps python3-venv \
     && apt-get clean
 
 ENV LANG=C.UTF-8 PATH=/opt/splitbrain/bin:$PATH

@@ -67,6 +67,8 @@ class ProcessNodeRuntime:
         if not is_on_path and not (data_folder / executable).exists():
             raise ClusterError(f"{program.name} could not be started: {executable}: No such file or directory")
         command = wrap_in_seccomp_launcher(program.command) if self._disks else program.command
+        if program.stack_file:
+            command = (node_init_process.STACK_FILE_OPTION, str(program.stack_file.path), *command)
         try:
             data_folder.mkdir(parents=True, exist_ok=True)
             append_newline_if_missing(program.folder / program.output)

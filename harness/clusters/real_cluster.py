@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
-from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.adapters.catalog import BUILTIN, PreparedAdapter
 from splitbrain.harness.adapters.clients.process import parse_node_address_into_location
 from splitbrain.harness.adapters.clients.process_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
@@ -34,6 +34,7 @@ from splitbrain.harness.cluster import (
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
+from splitbrain.harness.clusters.crash_stacks import CrashStacks, describe_stack
 from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
 from splitbrain.harness.clusters.log_tailer import LogTailer
@@ -137,6 +138,7 @@ class RealCluster:
         # order. The store's nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
         self.tracer = backend.tracer = Tracer(backend.folder / "network.log", reports.report_error)
+        self._crash_stacks = CrashStacks(is_on_by_default=backend.starts_nodes and adapter.name != BUILTIN)
         first_start = first_start or FirstStart()
         try:
             backend.set_up_infrastructure(len(node_ids))
@@ -249,10 +251,11 @@ class RealCluster:
             program = self._request_program_from_adapter(name, PRIMARY_BUILD)
             first_start.inspect_program(program)
             program = self.backend.wrap_program(program)
-            runtime = self.backend.create_runtime(program)
+            stack_file = self._crash_stacks.create_file(program)
+            runtime = self.backend.create_runtime(msgspec.structs.replace(program, stack_file=stack_file))
             before_start = partial(self._prepare_node_start, name)
             self.nodes[name] = ClusterNode(
-                name, program.address, program.folder, runtime, before_start, self._report_allowed_exit
+                name, program.address, program.folder, runtime, before_start, self._report_allowed_exit, stack_file
             )
 
     def _start_log_tailer(self) -> None:
@@ -314,7 +317,8 @@ class RealCluster:
 
         Raises `ClusterError` if the adapter cannot provide the command line or the environment.
         """
-        return self.backend.wrap_program(self._request_program_from_adapter(node, variant))
+        program = self.backend.wrap_program(self._request_program_from_adapter(node, variant))
+        return msgspec.structs.replace(program, stack_file=self.nodes[node].stack_file)
 
     def _request_program_from_adapter(self, node: str, variant: str) -> NodeProgram:
         """Requests a node's command line and environment from the adapter.
@@ -498,6 +502,7 @@ class RealCluster:
             "fails_fast": fails_fast,
             "at_start": not node.has_served or exited_at - node.serving_since < STABLE_AFTER_SECONDS,
             **node.output.exit_details(time.monotonic() - exited_at),
+            **describe_stack(node),
         }
 
     # --- Shutting down ---
@@ -523,6 +528,7 @@ class RealCluster:
             yield f"waiting for {node.name} to exit", node.await_exit
         yield from self.backend.teardown_steps()
         yield "stopping the tracer", self.tracer.close
+        yield "removing the stack files", self._crash_stacks.close
         yield "masking secrets", partial(mask_cluster_output, self.backend.folder)
 
 

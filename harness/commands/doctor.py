@@ -7,6 +7,7 @@ import platform
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -22,6 +23,7 @@ from splitbrain.harness.adapters.catalog import (
     find_missing_programs,
 )
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.crash_stacks import TURNED_OFF, CrashStacks
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
@@ -29,9 +31,11 @@ from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES
 from splitbrain.harness.faults.fault_type import NOT_SIMULATED
 from splitbrain.harness.faults.process.hold import HOLD
+from splitbrain.harness.nodes.cluster_node import PRIMARY_BUILD
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
+from splitbrain.harness.stacks.stack_file import DEMANGLER
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -65,6 +69,7 @@ def diagnose_machine_support(json: JsonOption = False) -> None:
     checks = [
         DoctorCheck("python", works=True, message=f"{platform.python_version()}, {os.cpu_count()} processors"),
         _check_program_on_path("git", "needed for --build git:REVISION"),
+        _check_program_on_path(DEMANGLER, "from binutils, needed for C++ and Rust names in crash stacks"),
         _check_program_on_path("chromium", "needed only for Splitbrain's own tests"),
     ]
     for fault_type in SCHEDULABLE_TYPES:
@@ -156,6 +161,21 @@ def _find_unsupported_reason(cluster: RealCluster, fault_type: str) -> str | Non
     return unsupported.reason if unsupported else None
 
 
+def _check_crash_stacks(cluster_type: str, cluster: RealCluster) -> DoctorCheck:
+    """Replaces a node's program by one that crashes."""
+    node, program = cluster.nodes["n1"], cluster.build_program("n1", PRIMARY_BUILD)
+    node.retire()
+    with closing(CrashStacks(is_on_by_default=True)) as crash_stacks:
+        stack = TURNED_OFF
+        if stack_file := crash_stacks.create_file(program):
+            node.runtime.set_program(replace(program, command=("sh", "-c", "kill -SEGV $$"), stack_file=stack_file))
+            node.runtime.start()
+            node.await_exit()
+            stack = stack_file.read_stack()
+    message = stack.missing or "a crashed program got its stack"
+    return DoctorCheck(f"{cluster_type} crash stacks", works=bool(stack.frames), message=message)
+
+
 def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter) -> Iterator[DoctorCheck]:
     """Starts a small cluster of the built-in store, and checks whether it supports each type of fault."""
     cluster: RealCluster | None = None
@@ -175,6 +195,7 @@ def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter)
             yield DoctorCheck(f"{cluster_type} cluster", works=True, message="three nodes responded")
             for fault_type in SCHEDULABLE_TYPES:
                 yield _make_fault_check(cluster_type, fault_type, _find_unsupported_reason(cluster, fault_type))
+            yield _check_crash_stacks(cluster_type, cluster)
         except ClusterError as error:
             yield DoctorCheck(f"{cluster_type} cluster", works=False, message=str(error))
         finally:

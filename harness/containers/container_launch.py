@@ -17,10 +17,13 @@ from splitbrain.harness.containers.docker_engine import Engine
 from splitbrain.harness.containers.portable_python import copy_host_python_for_containers, portable_python_command
 from splitbrain.harness.disk.syscall_interceptor_client import SOCKET_FILE_NAME
 from splitbrain.harness.process import container_launcher, node_init_process, seccomp_launcher, setuid
+from splitbrain.harness.stacks import crash_tracer, exemptions, libdw, ptrace, symbolizer, traced_process, unwinder
 
 PYTHON_MOUNT_POINT = "/.splitbrain"
 SOCKET_MOUNT_POINT = "/.splitbrain-disk"
-LAUNCHER_MODULES = (container_launcher, node_init_process, seccomp_launcher, setuid)
+STACK_MOUNT_POINT = "/.splitbrain-stack"
+TRACER_MODULES = (crash_tracer, exemptions, libdw, ptrace, symbolizer, traced_process, unwinder)
+LAUNCHER_MODULES = (container_launcher, node_init_process, seccomp_launcher, setuid, *TRACER_MODULES)
 
 
 class ContainerLaunch(msgspec.Struct, frozen=True):
@@ -45,6 +48,7 @@ def build_container_launch_settings(
     data_folders: Sequence[str] = (),
     disk_socket_folder: Path | None = None,
     stop_signal: int = 0,
+    stack_path: Path | None = None,
 ) -> ContainerLaunch:
     """Returns the settings of a container that starts `command` through `container_launcher.py`.
 
@@ -56,6 +60,7 @@ def build_container_launch_settings(
         disk_socket_folder: A folder from `DiskDaemonClient.create_launcher_folder`. If this is set, the program's file
             system calls are intercepted.
         stop_signal: See `ContainerOptions`.
+        stack_path: The node's `StackFile`, if crash stacks are on.
 
     Raises:
         ClusterError: The host's Python, which runs the launcher, cannot be copied.
@@ -65,6 +70,9 @@ def build_container_launch_settings(
     if disk_socket_folder:
         binds[str(disk_socket_folder)] = {"bind": SOCKET_MOUNT_POINT, "mode": "ro,z"}
         socket_path = f"{SOCKET_MOUNT_POINT}/{SOCKET_FILE_NAME}"
+    if stack_path:
+        binds[str(stack_path)] = {"bind": STACK_MOUNT_POINT, "mode": "rw,z"}
+        command = (node_init_process.STACK_FILE_OPTION, STACK_MOUNT_POINT, *command)
     # Keep LD_PRELOAD from affecting the launcher script that starts the store. A preloaded library such as jemalloc is
     # built for the image's C library, but the launcher runs with a copy of the host's C library. The launcher sets the
     # variable again for the store's program.

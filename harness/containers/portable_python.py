@@ -20,6 +20,7 @@ import msgspec
 
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.stacks import libdw
 
 # The copy keeps the usual layout with `bin` and `lib`, because some Python builds find their libraries through
 # `$ORIGIN/../lib`.
@@ -56,7 +57,8 @@ def copy_host_python_for_containers(modules: Sequence[ModuleType]) -> Path:
 
     Raises `ClusterError` if the copy fails.
     """
-    digest = hashlib.sha256(f"{Path(sys.executable).resolve()} {sys.version}".encode())
+    # A copy from before the installation of elfutils lacks that library.
+    digest = hashlib.sha256(f"{Path(sys.executable).resolve()} {sys.version} {bool(libdw.library)}".encode())
     for source in (Path(__file__), PROBE_SCRIPT, *map(_source_of_module, modules)):
         digest.update(source.read_bytes())
     folder = cache_folder() / "portable-python" / digest.hexdigest()[:12]

@@ -13,9 +13,15 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
-from splitbrain.harness.holds import ptrace
 from splitbrain.harness.holds.breakpoints import Breakpoints
-from splitbrain.harness.holds.ptrace import Request
+from splitbrain.harness.holds.ptrace import (
+    find_executed_breakpoint,
+    has_pending_trap,
+    may_be_cloning,
+    seize_thread,
+    set_program_counter,
+)
+from splitbrain.harness.stacks import ptrace
 
 
 class TraceState(Enum):
@@ -49,11 +55,11 @@ class Tracee:
             self.state = TraceState.ATTACHED
         for tid in listed - self.threads:
             with suppress(ProcessLookupError):
-                ptrace.seize_thread(tid)
+                seize_thread(tid)
                 self.threads.add(tid)
-                if ptrace.may_be_cloning(tid):
+                if may_be_cloning(tid):
                     self._cloning_threads.add(tid)
-                    ptrace.send_request(Request.INTERRUPT, tid)
+                    ptrace.send_request(ptrace.INTERRUPT, tid)
 
     def detach(self) -> None:
         """Removes all breakpoints and ends the hold. Each thread is detached at its next stop."""
@@ -62,7 +68,7 @@ class Tracee:
         self.release()
         for tid in self.threads:
             with suppress(ProcessLookupError):
-                ptrace.send_request(Request.INTERRUPT, tid)
+                ptrace.send_request(ptrace.INTERRUPT, tid)
 
     def release(self) -> None:
         tid, self._held_thread = self._held_thread, None
@@ -78,12 +84,12 @@ class Tracee:
         """Handles a stop that waitpid(2) has reported. Raises `ProcessLookupError` if the thread is dead by now."""
         self.threads.add(tid)
         self._cloning_threads.discard(tid)
-        is_group_stop = event == ptrace.PTRACE_EVENT_STOP and signal_number != signal.SIGTRAP
-        if event == ptrace.PTRACE_EVENT_EXEC:  # The other threads and the breakpoints went with the old program.
+        is_group_stop = event == ptrace.EVENT_STOP and signal_number != signal.SIGTRAP
+        if event == ptrace.EVENT_EXEC:  # The other threads and the breakpoints went with the old program.
             self.threads.clear()
-            ptrace.send_request(Request.DETACH, tid)
+            ptrace.send_request(ptrace.DETACH, tid)
         elif is_group_stop and self.state is not TraceState.DETACHING:  # A detached thread stops again by itself.
-            ptrace.send_request(Request.LISTEN, tid)
+            ptrace.send_request(ptrace.LISTEN, tid)
         elif event:
             self._resume(tid)
         elif signal_number == signal.SIGTRAP:
@@ -92,11 +98,11 @@ class Tracee:
             self._resume(tid, signal_number)
 
     def _handle_trap(self, tid: int) -> None:
-        address = ptrace.find_executed_breakpoint(tid)
+        address = find_executed_breakpoint(tid)
         if address is None or (place := address - self.breakpoints.base_address) not in self.breakpoints.original_bytes:
             self._resume(tid, signal.SIGTRAP)
             return
-        ptrace.set_program_counter(tid, address)
+        set_program_counter(tid, address)
         if place in self.breakpoints.armed:  # Otherwise the trap is late: the place was disarmed after it.
             self.breakpoints.disarm([place])
             if self._should_hold(place):
@@ -107,8 +113,8 @@ class Tracee:
     def _resume(self, tid: int, signal_number: int = 0) -> None:
         with self.breakpoints.lock_memory():
             # The kernel reports an interruption ahead of a trap that came first. Such a thread stops again at once.
-            if self.state is TraceState.DETACHING and not ptrace.has_pending_trap(tid):
-                ptrace.send_request(Request.DETACH, tid, signal_number)
+            if self.state is TraceState.DETACHING and not has_pending_trap(tid):
+                ptrace.send_request(ptrace.DETACH, tid, signal_number)
                 self.forget_thread(tid)
             else:
-                ptrace.send_request(Request.CONT, tid, signal_number)
+                ptrace.send_request(ptrace.CONT, tid, signal_number)

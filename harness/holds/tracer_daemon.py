@@ -15,13 +15,13 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.holds import ptrace
 from splitbrain.harness.holds.breakpoints import Breakpoints, ExecutableId
 from splitbrain.harness.holds.pacer import Pacer
 from splitbrain.harness.holds.tracee import Tracee, TraceState
 from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.process.forked_child import run_module_main, start_forked_child
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, ReapingRpcServer, RpcCall, RpcReply
+from splitbrain.harness.stacks import ptrace
 from splitbrain.harness.util.units import SECOND
 
 TICK_SECONDS = 0.004
@@ -194,7 +194,7 @@ class TracerDaemon(ReapingRpcServer):
         if tid == pid:  # A forked child has inherited the breakpoints, and has not run yet.
             with closing(Breakpoints(pid)) as inherited:
                 inherited.write_bytes(self._original_bytes.get(inherited.executable_id, {}))
-        ptrace.send_request(ptrace.Request.DETACH, tid)
+        ptrace.send_request(ptrace.DETACH, tid)
 
     def _close_ended_traces(self) -> None:
         for pid in [pid for pid, trace in self._traces_by_pid.items() if not trace.tracee.threads]:

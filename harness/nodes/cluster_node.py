@@ -21,6 +21,7 @@ from splitbrain.harness.containers.images import Image
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.output import NodeOutput
+from splitbrain.harness.stacks.stack_file import StackFile
 
 Result = TypeVar("Result")
 
@@ -51,6 +52,7 @@ class NodeProgram(msgspec.Struct, frozen=True):
     image: Image | None = None  # Only a node in a container has an image.
     run_as: str = ""  # The user that runs the node. If it is empty, the node runs as the user of the harness.
     role: str = ""
+    stack_file: StackFile | None = None  # None if crash stacks are off
 
 
 class NodeRuntime(Protocol):
@@ -119,6 +121,7 @@ class ClusterNode:
         runtime: NodeRuntime,
         before_start: Callable[[], None] = lambda: None,
         on_allowed_exit: Callable[[ClusterNode], None] = lambda _node: None,
+        stack_file: StackFile | None = None,
     ) -> None:
         """Creates a node that is down. `before_start` is called before each start, and may raise `ClusterError`.
 
@@ -128,6 +131,7 @@ class ClusterNode:
         self.address = address
         self.folder = folder
         self.runtime = runtime
+        self.stack_file = stack_file
         self.output = NodeOutput(folder)
         # True from the moment that the node is killed, terminated or found dead, until it is started again.
         self.is_down = True
@@ -194,12 +198,19 @@ class ClusterNode:
             return find_exit_signal(status) in CRASH_SIGNALS
         return status is not None and find_exit_signal(status) != signal.SIGKILL
 
+    def _await_crash_stack(self) -> None:
+        """Lets the init process of a crashed node finish the stack. A fault would otherwise hide that crash."""
+        if not self.is_down and self.stack_file and self.stack_file.has_crash():
+            self.runtime.send_signal(signal.SIGCONT)
+            self.await_exit()
+
     def allow_exit(self, fault_id: str, *, exposes: bool = True) -> None:
         """Leaves restarts of the node to the fault, until it calls `forbid_exit`. The analysis judges the exits.
 
         With `exposes`, the fault makes calls of the node fail (`NodeOutput.mark_exposure`).
         """
         with self._lock:
+            self._await_crash_stack()
             if not self.may_exit and self.runtime.exit_status() is not None:
                 self.mark_down()
                 self._is_exit_reported = True  # That process ended before the fault.
@@ -253,6 +264,8 @@ class ClusterNode:
                 self._preparation_periods_ns.append((preparation_start_ns, time.time_ns()))
                 self._listening_pid = 0
                 self.output.mark_start(exposed_to=sorted(self.exposed_to))
+                if self.stack_file:
+                    self.stack_file.clear()
                 self.runtime.start()
                 self.start_count += 1
                 self.exited_at = None
@@ -295,6 +308,7 @@ class ClusterNode:
     def mark_down(self) -> None:
         """Records that the node is being taken down on purpose, so that its exit is not reported as a crash."""
         with self._lock:
+            self._await_crash_stack()
             if not self.is_down and not self.may_exit and not self._is_closing and self.has_crashed():
                 self._is_exit_reported = True  # It has crashed just before, and nobody else will notice that now.
                 self._on_allowed_exit(self)

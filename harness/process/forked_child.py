@@ -28,6 +28,7 @@ from splitbrain.harness.adapters.clients import process
 from splitbrain.harness.process import node_init_process, seccomp_launcher
 from splitbrain.harness.process.rpc_server import format_os_error
 from splitbrain.harness.process.setns import check_libc_result, enter_netns
+from splitbrain.harness.stacks import crash_tracer  # noqa: F401 - Each init process would import it again.
 from splitbrain.harness.util.errors import HostError
 
 _LINUX_CAPABILITY_VERSION_3 = 0x20080522

@@ -1,6 +1,6 @@
 """The init process of a node: it starts the node's program and adopts all processes that the program orphans.
 
-    python -I -S node_init_process.py PROGRAM ARGUMENTS...
+    python -I -S node_init_process.py [--stack-file PATH] PROGRAM ARGUMENTS...
 
 Many stores daemonize: their start script returns at once, and the server leaves its process group and session. This
 process is a subreaper (PR_SET_CHILD_SUBREAPER), so such a server becomes its child. A node therefore consists of
@@ -8,6 +8,8 @@ exactly this process and its descendants (`tree.py`).
 
 SIGTERM is forwarded to the program alone, so that a supervisor can stop its workers in its own order. Once the program
 has exited, the processes that it has left behind get the signal.
+
+With a stack file, this process also traces the node (`harness/stacks/crash_tracer.py`).
 
 Local nodes usually run this code in a forked child instead of a new interpreter (`forked_child.py`).
 """
@@ -28,6 +30,7 @@ PR_SET_DUMPABLE = 4
 PR_SET_NAME = 15
 PR_SET_CHILD_SUBREAPER = 36
 
+STACK_FILE_OPTION = "--stack-file"
 PROGRAM_ENDED_NAME = "program-ended"
 EXIT_NOT_STARTED = 127
 # The positions of the fields `arg_start` and `arg_end` in /proc/PID/stat, counted from the first field after the
@@ -157,7 +160,7 @@ def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
     raise ChildProcessError
 
 
-def await_node_exit(shutdown: Shutdown) -> int:
+def await_node_exit(shutdown: Shutdown, wait: Callable[[], tuple[int, int]]) -> int:
     """Waits until the node has exited. Returns the exit status of the last process that failed, or 0.
 
     A node normally ends when its main program exits. In two cases, its other processes are awaited too:
@@ -165,9 +168,9 @@ def await_node_exit(shutdown: Shutdown) -> int:
     - The program has exited with status 0, so it may have left a daemon running.
     - The node is shutting down after SIGTERM, and not as in Docker.
     """
-    exited_pid, wait_status = os.wait()
+    exited_pid, wait_status = wait()
     while exited_pid != shutdown.program_pid:
-        exited_pid, wait_status = os.wait()
+        exited_pid, wait_status = wait()
     awaits_others = not shutdown.ends_with_program if shutdown.is_requested else not wait_status
     if awaits_others:
         with Suppress(ChildProcessError):
@@ -181,7 +184,7 @@ def await_node_exit(shutdown: Shutdown) -> int:
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
                 shutdown.signal_children()
-                wait_status = os.wait()[1] or wait_status
+                wait_status = wait()[1] or wait_status
     return os.waitstatus_to_exitcode(wait_status)
 
 
@@ -222,20 +225,30 @@ def exit_with_node_status(exit_status: int) -> None:
 def main(
     command: Sequence[str], exec_command: ExecFunction = exec_with_original_env_vars, container_stop_signal: int = 0
 ) -> None:
+    tracer = None
+    if command[0] == STACK_FILE_OPTION:
+        from splitbrain.harness.stacks.crash_tracer import CrashTracer  # Other nodes start faster.
+
+        tracer, command = CrashTracer(command[1]), command[2:]
     become_subreaper()
     shutdown = Shutdown(container_stop_signal)
     signal.signal(signal.SIGTERM, shutdown.handle_sigterm)
     init_pid = os.getpid()
-    shutdown.program_pid = os.fork()
+    shutdown.program_pid = tracer.fork() if tracer else os.fork()
     if not shutdown.program_pid:
         exec_node_program(command, init_pid, exec_command)
     # Erase this process's command line. It includes the store's command, so a search such as `pgrep -f STORE` would
     # otherwise find this process too.
     set_process_title("")
-    exit_status = await_node_exit(shutdown)
+    exit_status = await_node_exit(shutdown, tracer.wait if tracer else os.wait)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     kill_remaining_children()
+    if tracer:
+        with Suppress(OSError):
+            tracer.save_stack(exit_status)
     exit_with_node_status(exit_status)
 
 
 if __name__ == "__main__":
+    sys.path.append(__file__.rpartition("/splitbrain/harness/")[0])
     main(sys.argv[1:])

@@ -7,6 +7,7 @@ because the node's init process (`node_init_process.py`) adopts them.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import signal
 from collections.abc import Iterable
@@ -24,6 +25,8 @@ SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 EXITED_STATES = frozenset({"Z", "X", None})
 # A thread in uninterruptible sleep (D) counts as stopped, because it handles SIGSTOP before it runs any more code.
 STOPPED_OR_EXITED_STATES = EXITED_STATES | {"T", "t", "D"}
+
+_libc = ctypes.CDLL(None)
 
 
 def signal_process_tree(root_pid: int, signal_number: int) -> set[int]:
@@ -51,6 +54,10 @@ def _signal_processes(pids: Iterable[int], signal_number: int) -> None:
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, signal_number)
+        if signal_number == signal.SIGSTOP:
+            # In a process that init traces, the signal stops only one thread until init passes it on.
+            for thread in _list_thread_folders(pid):
+                _libc.tgkill(pid, int(thread.name), signal.SIGSTOP)
 
 
 def descendant_pids(root_pid: int) -> set[int]:

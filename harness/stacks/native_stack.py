@@ -5,8 +5,6 @@ A *module* is the program or one of its shared libraries. A stack holds no argum
 
 import msgspec
 
-MAX_FRAMES = 64
-
 
 class NativeFrame(msgspec.Struct, frozen=True, omit_defaults=True):
     module: str  # its path as the node sees it; empty if the address is in no module, as after a call through NULL
@@ -17,5 +15,5 @@ class NativeFrame(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class NativeStack(msgspec.Struct, frozen=True, omit_defaults=True):
-    frames: tuple[NativeFrame, ...]  # innermost first, at most MAX_FRAMES
+    frames: tuple[NativeFrame, ...]  # innermost first
     missing: str | None = None  # why there are no frames, with the remedy

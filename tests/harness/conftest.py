@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.compose.docker_compose_cli import find_compose_command
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from tests.support.harness.cli import RunCli, make_cli_runner
 from tests.support.harness.local_clusters import ClusterObserver, open_cluster_in
@@ -35,6 +36,15 @@ def engine() -> Iterator[Any]:
         pytest.skip(str(error))
     yield connected
     connected.close()
+
+
+@pytest.fixture(scope="session")
+def compose_program() -> None:
+    """Skips the test if Compose is not installed."""
+    try:
+        find_compose_command()
+    except ClusterError as error:
+        pytest.skip(str(error))
 
 
 @pytest.fixture(scope="module")

@@ -11,11 +11,11 @@ import pytest
 
 from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.holds.ptrace import read_status
 from splitbrain.harness.holds.tracer import HoldProgress, HoldSession
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.tree import descendant_pids
 from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.stacks.ptrace import read_status
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.progress import SilentProgress
 

@@ -12,20 +12,20 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
-from typing import cast
 
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.holds.breakpoints import INT3, Breakpoints
-from splitbrain.harness.holds.ptrace import Request, read_status, seize_thread, send_request
+from splitbrain.harness.holds.ptrace import seize_thread
 from splitbrain.harness.holds.tracee import Tracee
 from splitbrain.harness.holds.tracer import Hold, HoldRequest, HoldSession, Tracer
 from splitbrain.harness.process.faketime import ClockBusyError, ProcessClocks
 from splitbrain.harness.process.tree import have_all_stopped
+from splitbrain.harness.stacks.ptrace import CONT, INTERRUPT, read_status, send_request
 from tests.support.harness.real_time_polling import wait_until
 
-PTRACE_SETSIGMASK = cast("Request", 0x420B)
+PTRACE_SETSIGMASK = 0x420B
 
 pytestmark = [
     pytest.mark.skipif(not shutil.which("go") or platform.machine() != "x86_64", reason="needs Go on x86-64"),
@@ -239,8 +239,8 @@ def test_trap_just_before_detaching_never_reaches_the_program(program: Program, 
             tracee.handle_stop(tid, *stop)
         if trap == "pending":  # The kernel puts a blocked signal back into the queue.
             set_signal_mask(ctypes.c_uint64(-1))
-            send_request(Request.INTERRUPT, tid)
-            send_request(Request.CONT, tid, signal.SIGTRAP)
+            send_request(INTERRUPT, tid)
+            send_request(CONT, tid, signal.SIGTRAP)
             stop = await_stop()
             set_signal_mask(ctypes.c_uint64(0))
         tracee.detach()

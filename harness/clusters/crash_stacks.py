@@ -1,0 +1,53 @@
+"""Decides which nodes of a cluster wait for native crashes, and adds the stacks to their exit events."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
+from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.process.ledger import temp_folder_prefix
+from splitbrain.harness.stacks.native_stack import NativeStack
+from splitbrain.harness.stacks.stack_file import StackFile
+from splitbrain.harness.stacks.traced_process import SWITCH_VARIABLE
+
+TURNED_OFF = NativeStack((), f"crash stacks are off: set {SWITCH_VARIABLE}=on")
+
+
+class CrashStacks:
+    """Owns the stack files of a cluster's nodes."""
+
+    def __init__(self, *, is_on_by_default: bool) -> None:
+        self._default = "on" if is_on_by_default else "off"
+        self._folder: Path | None = None
+
+    def create_file(self, program: NodeProgram) -> StackFile | None:
+        """Returns None if crash stacks are off for this node. Raises `ClusterError` if the switch is invalid."""
+        switch = program.environment.get(SWITCH_VARIABLE) or os.environ.get(SWITCH_VARIABLE) or self._default
+        if switch not in {"on", "off"}:
+            raise ClusterError(f"{SWITCH_VARIABLE} must be on or off, not {switch}")
+        if switch == "off":
+            return None
+        self._folder = self._folder or Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
+        stack_file = StackFile(self._folder / program.name)
+        stack_file.clear()
+        return stack_file
+
+    def close(self) -> None:
+        if self._folder:
+            shutil.rmtree(self._folder, ignore_errors=True)
+
+
+def describe_stack(node: ClusterNode) -> dict[str, Any]:
+    """Returns the field `stack` for the event of a node's exit, if that was by a crash signal."""
+    if find_exit_signal(node.runtime.exit_status()) not in CRASH_SIGNALS:
+        return {}
+    stack = node.stack_file.read_stack() if node.stack_file else TURNED_OFF
+    return {"stack": msgspec.json.decode(msgspec.json.encode(stack))}

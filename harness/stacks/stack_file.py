@@ -1,0 +1,63 @@
+"""The file through which a node's init process hands the stack of a crash to the harness.
+
+It is empty until the node has crashed. Then each line is a `NativeStack` with more detail than the one before. The
+lines are Python literals, because importing `json` would slow down each start of a node.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.stacks.native_stack import NativeStack
+
+DEMANGLER = "c++filt"
+DEMANGLER_TIMEOUT_SECONDS = 5.0
+# A symbol's version, or what a compiler appends to its copies and parts of a function.
+SYMBOL_SUFFIX = re.compile(r"@.*|\.(cold|constprop|isra|llvm|localalias|lto_priv|part|__uniq)(\.\w+)*$")
+
+
+class StackFile(msgspec.Struct, frozen=True):
+    path: Path  # in a private folder
+
+    def clear(self) -> None:
+        self.path.write_bytes(b"")
+        self.path.chmod(0o666)  # A container may run as any user.
+
+    def has_crash(self) -> bool:
+        return bool(self._read_lines())
+
+    def read_stack(self) -> NativeStack:
+        for line in reversed(self._read_lines()):
+            with suppress(SyntaxError, TypeError, ValueError, msgspec.ValidationError):  # It may be cut short.
+                return _demangle_stack(msgspec.convert(ast.literal_eval(line), NativeStack))
+        return NativeStack((), "the node's init process could not save it")
+
+    def _read_lines(self) -> list[str]:
+        try:
+            return self.path.read_text(encoding="ascii", errors="replace").splitlines()
+        except FileNotFoundError:
+            return []
+
+
+def _demangle_stack(stack: NativeStack) -> NativeStack:
+    names = _demangle_names([SYMBOL_SUFFIX.sub("", frame.function or "") for frame in stack.frames])
+    pairs = zip(stack.frames, names, strict=True)
+    frames = tuple(msgspec.structs.replace(frame, function=name or None) for frame, name in pairs)
+    return NativeStack(frames, stack.missing)
+
+
+def _demangle_names(names: list[str]) -> list[str]:
+    """Leaves out parameters and Rust's hashes. Without the demangler, the names stay as they are."""
+    if not any(name.startswith(("_Z", "_R")) for name in names):
+        return names
+    command, lines = [DEMANGLER, "--no-params", "--no-verbose"], "\n".join(names) + "\n"
+    try:
+        return subprocess.check_output(command, input=lines, text=True, timeout=DEMANGLER_TIMEOUT_SECONDS).splitlines()
+    except (OSError, subprocess.SubprocessError):
+        return names

@@ -1,0 +1,146 @@
+"""Crashes a native store in each type of cluster, and reads the stacks in the exit events."""
+
+import os
+import secrets
+import signal
+import tarfile
+from contextlib import closing
+
+import pytest
+
+from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
+from splitbrain.harness.cluster import ClusterError, NodeEvent
+from splitbrain.harness.containers.images import import_rootfs_as_image
+from splitbrain.harness.event_kinds import EXIT_EVENTS
+from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function
+from splitbrain.harness.stacks.ptrace import read_status
+from tests.support.harness.crashing_program import build_crashing_program, needs_elfutils
+from tests.support.harness.local_clusters import ClusterObserver
+from tests.support.harness.real_time_polling import wait_until
+
+pytestmark = needs_elfutils
+
+ADAPTER = """
+from splitbrain.systems import *
+class Store(System):
+    port = 7000
+    time_scale = 3
+    def environment(self, node): return {"HOST": node.host}
+    def read(self, client, key): pass
+    def write(self, client, key, value): pass
+"""
+OTHER_USER = os.getuid() or 1234
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    return build_crashing_program(tmp_path_factory.mktemp("build"), "-g", "-static")
+
+
+@pytest.fixture(scope="module")
+def image(engine, program):
+    with tarfile.open(program.with_name("rootfs.tar"), "w") as tar:
+        tar.add(program, "store")
+    tag = f"splitbrain-crash-test:{secrets.token_hex(4)}"
+    import_rootfs_as_image(engine, program.with_name("rootfs.tar"), tag, [])
+    yield tag
+    engine.images.remove(tag, force=True)
+
+
+def write_adapter(folder, *members):
+    (folder / "store.py").write_text(ADAPTER + "".join(f"    {member}\n" for member in members))
+    return str(folder / "store.py")
+
+
+def define_command(program):
+    return f"def command(self, node, nodes): return ['{program}', 'serve']"
+
+
+def open_cluster(folder, system, cluster="local", node="n1"):
+    adapter = find_and_set_up_adapter(system, "current", {"cluster": cluster, "seed": 1}, print)
+    start = choose_cluster_start_function(cluster, adapter)
+    return closing(start(node_ids=(node,), adapter=adapter, folder=folder, workers=1, say=print, families=["power"]))
+
+
+def trigger_bug(cluster, signal_number):
+    (node,) = cluster.nodes.values()
+    node.start()
+    wait_until(lambda: node.is_serving)
+    (pid,) = node.runtime.process_ids()
+    os.kill(pid, signal_number)
+
+
+def await_stack(cluster):
+    event = ClusterObserver(cluster).await_report(lambda it: isinstance(it, NodeEvent) and it.kind in EXIT_EVENTS)
+    assert event.fields["code"] == -signal.SIGSEGV
+    return event.fields["stack"]
+
+
+def assert_two_bugs_differ(cluster, module):
+    for signal_number, function in ((signal.SIGUSR1, "append_entry"), (signal.SIGUSR2, "truncate_log")):
+        trigger_bug(cluster, signal_number)
+        stack = await_stack(cluster)
+        assert "missing" not in stack
+        assert [frame["function"] for frame in stack["frames"][:3]] == [function, "serve", "main"]
+        assert stack["frames"][0].keys() == {"module", "offset", "function", "file", "line"}
+        assert stack["frames"][0]["module"] == module
+    assert not list(cluster.backend.folder.rglob("core*"))
+
+
+def test_processes(program, tmp_path):
+    with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
+        assert_two_bugs_differ(cluster, str(program))
+    assert not cluster.nodes["n1"].stack_file.path.parent.exists()
+
+
+@pytest.mark.docker
+@pytest.mark.slow
+def test_containers_that_switch_the_user(image, tmp_path):
+    system = write_adapter(tmp_path, define_command("/store"), f"image = '{image}'", f"run_as = '{OTHER_USER}'")
+    with open_cluster(tmp_path, system, "docker") as cluster:
+        assert_two_bugs_differ(cluster, "/store")
+
+
+@pytest.mark.docker
+@pytest.mark.slow
+def test_compose_service_without_privileges(image, compose_program, tmp_path):
+    service = f"image: '{image}', command: [/store, serve], user: '{OTHER_USER}', cap_drop: [ALL], read_only: true"
+    (tmp_path / "compose.yaml").write_text(f"services: {{db: {{{service}}}}}")
+    system = write_adapter(tmp_path, "compose = 'compose.yaml'", "roles = {'db': Role(port=7000, clients=True)}")
+    with open_cluster(tmp_path, system, "docker", node="db") as cluster:
+        assert_two_bugs_differ(cluster, "/store")
+
+
+def test_kill_does_not_hide_a_crash_whose_stack_is_being_saved(program, tmp_path):
+    with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
+        node = cluster.nodes["n1"]
+        # This holds init back, as large debug information would.
+        os.kill(node.pid, signal.SIGSTOP)
+        node.stack_file.path.write_text("{'frames': []}\n")
+        trigger_bug(cluster, signal.SIGUSR1)
+        node.kill()
+        assert await_stack(cluster)["frames"][0]["function"] == "append_entry"
+
+
+def list_tracers(cluster):
+    return [int(read_status(pid)["TracerPid"]) for pid in cluster.nodes["n1"].runtime.process_ids()]
+
+
+def test_switch(program, tmp_path, monkeypatch):
+    system = write_adapter(tmp_path, define_command(program))
+    monkeypatch.setenv("SPLITBRAIN_CRASH_STACKS", "off")
+    with open_cluster(tmp_path, system) as cluster:
+        assert list_tracers(cluster) == [0]
+        trigger_bug(cluster, signal.SIGUSR1)
+        assert await_stack(cluster) == {"frames": [], "missing": "crash stacks are off: set SPLITBRAIN_CRASH_STACKS=on"}
+
+
+def test_switch_in_the_nodes_environment_is_validated(program, tmp_path):
+    system = write_adapter(tmp_path, define_command(program), "environment = {'SPLITBRAIN_CRASH_STACKS': 'never'}")
+    with pytest.raises(ClusterError, match="must be on or off"):
+        open_cluster(tmp_path, system)
+
+
+def test_built_in_store_is_not_traced(tmp_path):
+    with open_cluster(tmp_path, BUILTIN) as cluster:
+        assert list_tracers(cluster) == [0]
