@@ -76,10 +76,10 @@ class CrashTracer:
             if stop:
                 self._handle_stop(tid, *divmod(stop.si_status, 256))
             return None
-        status = ptrace.read_status(tid)
-        wait_status = os.waitpid(tid, 0)[1]
         process = self._processes_by_thread.pop(tid, None)
-        if int(status["Tgid"]) != tid:
+        status = None if process and process.pid != tid else ptrace.read_status(tid)
+        wait_status = os.waitpid(tid, 0)[1]
+        if status is None or int(status["Tgid"]) != tid:
             return None
         self._record_exit(process, os.waitstatus_to_exitcode(wait_status))
         return wait_status if int(status["PPid"]) == os.getpid() else None

@@ -4,6 +4,7 @@
 - LeakSanitizer and debuggers trace the program themselves, and a thread can have only one tracer.
 """
 
+import ctypes
 import os
 import struct
 from _collections_abc import Mapping
@@ -33,6 +34,10 @@ ELF64_EHDR = struct.Struct("=32xQ16xH")
 ELF64_PHDR = struct.Struct("=IIQ16xQ16x")
 PT_LOAD = 1
 PF_W = 2
+
+_memmem = ctypes.CDLL(None).memmem  # It is several times as fast as `in`, and programs can be large.
+_memmem.restype = ctypes.c_void_p
+_memmem.argtypes = (ctypes.c_char_p, ctypes.c_size_t) * 2
 
 
 def recognize_program(pid: int, name: str) -> str | None:
@@ -68,4 +73,4 @@ def _recognize_executable(fd: int) -> str | None:
 
 
 def _find_marker(content: bytes, markers: Mapping[bytes, str]) -> str | None:
-    return next((description for marker, description in markers.items() if marker in content), None)
+    return next((markers[marker] for marker in markers if _memmem(content, len(content), marker, len(marker))), None)
