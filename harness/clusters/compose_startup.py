@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_container import ONE_SHOT_ADVICE, ComposeContainer
+from splitbrain.harness.clusters.crash_stacks import quote_stack
 from splitbrain.harness.clusters.node_startup import ROLE_START_TIMEOUT_SECONDS, NodeNotServingError
 from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Condition
@@ -157,4 +158,4 @@ class ComposeStartup:
         )
         if log_file := node.output.last_lines()[0]:
             message = f"see {node.folder.parent.name}/{node.folder.name}/{log_file}: {message}"
-        return NodeNotServingError(message)
+        return NodeNotServingError(message + quote_stack(node))

@@ -18,6 +18,7 @@ from splitbrain.harness.stacks.native_stack import NativeStack
 from splitbrain.harness.stacks.stack_file import StackFile
 from splitbrain.harness.stacks.traced_process import SWITCH_VARIABLE
 
+MAX_QUOTED_FRAMES = 12
 TURNED_OFF = NativeStack((), f"crash stacks are off: set {SWITCH_VARIABLE}=on")
 
 
@@ -47,7 +48,19 @@ class CrashStacks:
 
 def describe_stack(node: ClusterNode) -> dict[str, Any]:
     """Returns the field `stack` for the event of a node's exit, if that was by a crash signal."""
+    stack = _read_stack(node)
+    return {"stack": msgspec.json.decode(msgspec.json.encode(stack))} if stack else {}
+
+
+def quote_stack(node: ClusterNode) -> str:
+    """Returns a clause for the error of a cluster that has not come up, and so records no events."""
+    if not (stack := _read_stack(node)):
+        return ""
+    names = [frame.function or f"{Path(frame.module).name}+{frame.offset:#x}" for frame in stack.frames]
+    return f"; its stack: {' < '.join(names[:MAX_QUOTED_FRAMES])}" if names else f"; no stack: {stack.missing}"
+
+
+def _read_stack(node: ClusterNode) -> NativeStack | None:
     if find_exit_signal(node.runtime.exit_status()) not in CRASH_SIGNALS:
-        return {}
-    stack = node.stack_file.read_stack() if node.stack_file else TURNED_OFF
-    return {"stack": msgspec.json.decode(msgspec.json.encode(stack))}
+        return None
+    return node.stack_file.read_stack() if node.stack_file else TURNED_OFF

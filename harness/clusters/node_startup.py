@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterError
 from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
+from splitbrain.harness.clusters.crash_stacks import quote_stack
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.topology import RoleLayout, Topology
@@ -146,4 +147,4 @@ class NodeStartup:
         message = f"{name} {problem}; {summarize_node_output(output.exit_details()) or 'it wrote nothing'}"
         if log_file:
             message = f"see nodes/{name}/{log_file}: {message}"
-        return NodeNotServingError(message)
+        return NodeNotServingError(message + quote_stack(self._nodes[name]))

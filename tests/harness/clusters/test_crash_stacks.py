@@ -52,8 +52,8 @@ def write_adapter(folder, *members):
     return str(folder / "store.py")
 
 
-def define_command(program):
-    return f"def command(self, node, nodes): return ['{program}', 'serve']"
+def define_command(program, bug="serve"):
+    return f"def command(self, node, nodes): return ['{program}', '{bug}']"
 
 
 def open_cluster(folder, system, cluster="local", node="n1"):
@@ -120,6 +120,11 @@ def test_kill_does_not_hide_a_crash_whose_stack_is_being_saved(program, tmp_path
         trigger_bug(cluster, signal.SIGUSR1)
         node.kill()
         assert await_stack(cluster)["frames"][0]["function"] == "append_entry"
+
+
+def test_cluster_that_never_comes_up_names_the_stack(program, tmp_path):
+    with pytest.raises(ClusterError, match="n1 exited with -11; it wrote nothing; its stack: append_entry < main"):
+        open_cluster(tmp_path, write_adapter(tmp_path, define_command(program, "append")))
 
 
 def list_tracers(cluster):
