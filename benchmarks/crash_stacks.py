@@ -37,7 +37,9 @@ def measure_system(system: str, pairs: int, seconds: float) -> list[Figure]:
         on, off = ([rate(run) for run in runs[switch]] for switch in ("on", "off"))
         spread = f"off, {min(off):.0f} to {max(off):.0f}"
         figures.append(Figure(f"{system}: {name}", median(on), "", median(off), spread))
-    return figures
+    # Unlike the rates, this hardly depends on what else the machine does.
+    share = median(100 * run.cpu_seconds[Kind.LAUNCHERS] / run.cpu_seconds[Kind.NODES] for run in runs["on"])
+    return [*figures, Figure(f"{system}: init's CPU time with its start, relative to the store's", share, "%")]
 
 
 def main() -> None:
