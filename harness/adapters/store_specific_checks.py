@@ -62,6 +62,7 @@ class StoreSpecificChecks:
     # `classify_exit` takes a node's exit code and last output lines, and returns the failed assertion, if there is one.
     # It is not called for a node that a fault has killed.
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
+    names_assertion_sites: bool = True
     extra_checks: frozenset[ExtraCheck] = frozenset()
     # The harness prints this hint to the user if a newly started cluster elects no leader.
     no_leader_advice: str | None = (

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN, get_store_specific_checks
+from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
@@ -250,8 +250,7 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
 def _failed_assertion_finding(log: RunLog, event: NodeEvent, assertion: FailedAssertion) -> Finding:
     crash = read_crash(event.fields)
     rule = re.sub(r"\d+", "#", assertion.message) or (name_gist(crash) if "crash" in event.fields else "")
-    # The built-in store's assertion has one name on real nodes and in the simulator, which gives no stack.
-    part = assertion.cause if log.plan.system == BUILTIN else name_site(crash)
+    part = name_site(crash) if get_store_specific_checks(log.plan.system).names_assertion_sites else assertion.cause
     evidence = _describe_unexpected_exit(event)
     finding = Finding(Outcome.VIOLATION, Check.ASSERTION, rule, part, node=event.node, evidence=evidence)
     return _complete_finding(log, finding, event.fields)

@@ -30,7 +30,7 @@ RUST_NOTE = "note: run with `RUST_BACKTRACE=1` environment variable to display a
 
 def add_released_exit_names(finding: Finding, fields: Mapping[str, Any], checks: StoreSpecificChecks) -> Finding:
     plain = drop_rust_backtraces(fields)
-    names = tuple(dict.fromkeys(_sign_exit(each, checks, finding.evidence) for each in (plain, fields)))
+    names = tuple(dict.fromkeys(_sign_exit(each, checks) for each in (plain, fields)))
     uncovered = (
         name for name in _name_as_released(plain) if name and not f"{_name_exit(plain)}/".startswith(f"{name}/")
     )
@@ -56,7 +56,8 @@ def drop_rust_backtraces(fields: Mapping[str, Any]) -> Mapping[str, Any]:
     return fields if output == fields.get("output", []) else {**fields, **read_released_details(output)}
 
 
-def _sign_exit(fields: Mapping[str, Any], checks: StoreSpecificChecks, evidence: str) -> str:
+def _sign_exit(fields: Mapping[str, Any], checks: StoreSpecificChecks) -> str:
+    evidence = cause.quote if (cause := get_exit_cause(fields)) else ""
     finding = Finding(Outcome.VIOLATION, Check.EXIT, part=_name_exit(fields), evidence=evidence)
     if assertion := checks.classify_exit(fields.get("code"), fields.get("last_lines", [])):
         rule = assertion.message or (finding.part if fields.get("cause") else "")

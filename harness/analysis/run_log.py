@@ -108,7 +108,7 @@ class Recovery(msgspec.Struct):
     last_update_ns: dict[str, int] = {}  # by workload: when its last successful update was invoked
     last_failed_update_ns: dict[str, int] = {}
     served: set[tuple[str, str]] = set()  # (workload, "reads" or "updates") with a success since the last heal
-    unserved_ns: dict[str, dict[str, int]] = {}  # by the same two: when the last failure before that success was invoked
+    unserved_ns: dict[str, dict[str, int]] = {}  # when the last failure before that success was invoked
     stuck_workloads: list[str] | None = None  # those whose updates did not come back; None if that was not tested
     waited_ns: dict[str, int] = {}  # how long the harness waited for "reads" and "updates"
     outage_ns: dict[str, int] = {}  # for how long they were seen to fail, if they came back

@@ -38,6 +38,7 @@ from splitbrain.harness.containers.docker_engine import (
 )
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.nodes.cluster_node import NodeProgram
+from splitbrain.harness.nodes.crashes.runtimes import rust
 from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
@@ -281,7 +282,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
     if spec.is_node:
         launch = build_container_launch_settings(
             program.command,
-            {**read_image_environment(engine, spec.image.id), **program.environment},
+            rust.enable_backtraces({**read_image_environment(engine, spec.image.id), **program.environment}),
             run_as=program.run_as if os.getuid() == 0 else "",
             data_folders=[_format_data_folder(program)],
             disk_socket_folder=spec.disk_socket_folder,

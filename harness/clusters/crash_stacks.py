@@ -46,10 +46,12 @@ class CrashStacks:
             shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def describe_stack(node: ClusterNode) -> dict[str, Any]:
-    """Returns the field `stack` for the event of a node's exit, if that was by a crash signal."""
-    stack = _read_stack(node)
-    return {"stack": msgspec.json.decode(msgspec.json.encode(stack))} if stack else {}
+def describe_last_moments(node: ClusterNode, seconds_since_exit: float = 0.0) -> dict[str, Any]:
+    """Returns the fields for the event of a node's exit: its last output, and after a crash signal its `stack`."""
+    if not (stack := _read_stack(node)):
+        return node.output.exit_details(seconds_since_exit)
+    details = node.output.exit_details(seconds_since_exit + stack.delay_seconds)
+    return {**details, "stack": msgspec.json.decode(msgspec.json.encode(stack))}
 
 
 def quote_stack(node: ClusterNode) -> str:

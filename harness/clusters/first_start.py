@@ -22,7 +22,7 @@ import msgspec
 from splitbrain.harness.analysis.node_exits import FAILED_OPENING, record_node_exit
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
-from splitbrain.harness.clusters.crash_stacks import describe_stack
+from splitbrain.harness.clusters.crash_stacks import describe_last_moments
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import (
     CoverageRecord,
@@ -211,7 +211,7 @@ class FirstStartCrash(FirstStart):
             node.mark_down()
         node.forbid_exit(self._fault.id)
         if node.is_down:
-            fields = {"code": node.runtime.exit_status(), **node.output.exit_details(), **describe_stack(node)}
+            fields = {"code": node.runtime.exit_status(), **describe_last_moments(node)}
             self._failed_start = NodeEvent(node.name, FAILED_OPENING, 0, fields)
             context.on_unexpected_exit(node)
 

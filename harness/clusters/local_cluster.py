@@ -26,6 +26,7 @@ from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
+from splitbrain.harness.nodes.crashes.runtimes import rust
 from splitbrain.harness.process import setuid
 from splitbrain.harness.process.ledger import ProcessLedger, temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
@@ -132,7 +133,7 @@ class LocalBackend(ClusterBackend):
         return self._local_network.address(last_octet)
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
-        environment = {**os.environ, **program.environment}
+        environment = rust.enable_backtraces({**os.environ, **program.environment})
         # Let Python cache bytecode even if the user has set PYTHONDONTWRITEBYTECODE. Nodes restart often, and a store
         # written in Python starts much faster with the cache. The bytecode goes to Splitbrain's cache folder, so the
         # source tree still stays clean.

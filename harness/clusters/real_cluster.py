@@ -34,7 +34,7 @@ from splitbrain.harness.cluster import (
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
-from splitbrain.harness.clusters.crash_stacks import CrashStacks, describe_stack
+from splitbrain.harness.clusters.crash_stacks import CrashStacks, describe_last_moments
 from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
 from splitbrain.harness.clusters.log_tailer import LogTailer
@@ -501,8 +501,7 @@ class RealCluster:
             "crashed": node.has_served and not fails_fast,
             "fails_fast": fails_fast,
             "at_start": not node.has_served or exited_at - node.serving_since < STABLE_AFTER_SECONDS,
-            **node.output.exit_details(time.monotonic() - exited_at),
-            **describe_stack(node),
+            **describe_last_moments(node, time.monotonic() - exited_at),
         }
 
     # --- Shutting down ---

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal, get_last_line
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import Source
 from splitbrain.harness.nodes.crashes.released import read_released_details
@@ -186,7 +186,8 @@ def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> 
     quote, details = mask_secrets(crash.message), mask_exit_details(details)
     if crash.source is Source.CRASH_REPORT or len(crash.gist) > 1:
         return f"its first error: {quote}"
-    if not quote and find_exit_signal(details.get("code")) in CRASH_SIGNALS:
+    has_clue = quote or looks_like_error(get_last_line(details)) or "SIG" in get_last_line(details)
+    if not has_clue and find_exit_signal(details.get("code")) in CRASH_SIGNALS:
         return "it logged no reason"
     last_lines = [JSON_STACK_TRACE.sub("", line)[:MAX_LINE_LENGTH] for line in details.get("last_lines", ())]
     error = details.get("first_error")

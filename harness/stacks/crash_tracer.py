@@ -143,6 +143,7 @@ class CrashTracer:
         # In a child, so that damaged or huge debug information cannot change the node's exit status, or withhold it.
         if pid := os.fork():
             os.waitpid(pid, 0)
+            self._write({"delay_seconds": round(time.clock_gettime(time.CLOCK_BOOTTIME) - self._last_crash_at, 3)})
             return
         try:
             signal.setitimer(signal.ITIMER_PROF, SYMBOLIZER_CPU_SECONDS)
@@ -152,8 +153,11 @@ class CrashTracer:
             os._exit(0)
 
     def _append(self, frames: list[symbolizer.Frame], missing: str | None = None) -> None:
+        self._write({"frames": frames, "missing": missing})
+
+    def _write(self, fields: dict[str, object]) -> None:
         with open(self._stack_path, "a", encoding="utf-8") as file:
-            file.write(ascii({"frames": frames, "missing": missing}) + "\n")
+            file.write(f"\n{fields!a}")
 
 
 def _find_obstacle() -> str | None:

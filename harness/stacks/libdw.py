@@ -25,6 +25,7 @@ PROTOTYPES = {
     "dwfl_addrmodule": (c_void_p, c_void_p, c_uint64),
     "dwfl_module_info": (c_char_p, *[c_void_p] * 8),
     "dwfl_module_addrinfo": (c_char_p, c_void_p, c_uint64, *[c_void_p] * 5),
+    "dwfl_module_build_id": (c_int, c_void_p, c_void_p, c_void_p),
     "dwfl_module_nextcu": (c_void_p, c_void_p, c_void_p, c_void_p),
     "dwarf_getfuncs": (c_ssize_t, c_void_p, Callback, c_void_p, c_ssize_t),
     "dwarf_haspc": (c_int, c_void_p, c_uint64),

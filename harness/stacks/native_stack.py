@@ -12,8 +12,10 @@ class NativeFrame(msgspec.Struct, frozen=True, omit_defaults=True):
     function: str | None = None  # demangled; only if the address lies inside that symbol
     file: str | None = None
     line: int | None = None
+    build_id: str | None = None  # the module's; only without a function
 
 
 class NativeStack(msgspec.Struct, frozen=True, omit_defaults=True):
     frames: tuple[NativeFrame, ...]  # innermost first
     missing: str | None = None  # why there are no frames, with the remedy
+    delay_seconds: float = 0.0  # for how long looking up the names has delayed the node's exit

@@ -1,6 +1,6 @@
 """The file through which a node's init process hands the stack of a crash to the harness.
 
-It is empty until the node has crashed. Then each line is a `NativeStack` with more detail than the one before. The
+It is empty until the node has crashed. Then each line adds or replaces fields of a `NativeStack`. The
 lines are Python literals, because importing `json` would slow down each start of a node.
 """
 
@@ -33,10 +33,14 @@ class StackFile(msgspec.Struct, frozen=True):
         return bool(self._read_lines())
 
     def read_stack(self) -> NativeStack:
-        for line in reversed(self._read_lines()):
-            with suppress(SyntaxError, TypeError, ValueError, msgspec.ValidationError):  # It may be cut short.
-                return _demangle_stack(msgspec.convert(ast.literal_eval(line), NativeStack))
-        return NativeStack((), "the node's init process could not save it")
+        fields = {"frames": [], "missing": "the node's init process could not save it"}
+        for line in self._read_lines():
+            with suppress(SyntaxError, TypeError, ValueError):  # It may be cut short.
+                fields.update(ast.literal_eval(line))
+        try:
+            return _demangle_stack(msgspec.convert(fields, NativeStack))
+        except msgspec.ValidationError as error:
+            return NativeStack((), f"its file was overwritten: {error}")
 
     def _read_lines(self) -> list[str]:
         try:
@@ -49,7 +53,7 @@ def _demangle_stack(stack: NativeStack) -> NativeStack:
     names = _demangle_names([SYMBOL_SUFFIX.sub("", frame.function or "") for frame in stack.frames])
     pairs = zip(stack.frames, names, strict=True)
     frames = tuple(msgspec.structs.replace(frame, function=name or None) for frame, name in pairs)
-    return NativeStack(frames, stack.missing)
+    return msgspec.structs.replace(stack, frames=frames)
 
 
 def _demangle_names(names: list[str]) -> list[str]:

@@ -34,6 +34,8 @@ def _describe_address(backtrace: Backtrace, address: int, *, reads_dwarf: bool) 
         "offset": address - start,
         "function": _find_symbol(backtrace.dw, module, address),
     }
+    if not frame["function"]:
+        frame["build_id"] = _read_build_id(backtrace.dw, module)
     unit, bias = None, c_uint64()
     # libdw's own lookup needs the section .debug_aranges, which Clang leaves out.
     while reads_dwarf and (unit := backtrace.dw.dwfl_module_nextcu(module, unit, byref(bias))):
@@ -46,6 +48,12 @@ def _find_symbol(dw: ctypes.CDLL, module: int, address: int) -> str | None:
     offset, symbol = c_uint64(), libdw.Symbol()
     name = dw.dwfl_module_addrinfo(module, address, byref(offset), symbol, None, None, None)
     return _decode(name) if offset.value < symbol[libdw.SYMBOL_SIZE_INDEX] else None
+
+
+def _read_build_id(dw: ctypes.CDLL, module: int) -> str | None:
+    bits = c_void_p()
+    size = dw.dwfl_module_build_id(module, byref(bits), byref(c_uint64()))
+    return ctypes.string_at(bits, size).hex() if size > 0 else None
 
 
 def _list_sources(dw: ctypes.CDLL, unit: int, address: int) -> Iterator[Frame]:

@@ -32,6 +32,7 @@ def classify_builtin_node_exit(exit_code: int | None, last_lines: Sequence[str])
 
 BUILTIN_HOOKS = StoreSpecificChecks(
     classify_exit=classify_builtin_node_exit,
+    names_assertion_sites=False,  # The simulator gives no stack, and an assertion has one name on all clusters.
     extra_checks=frozenset({ExtraCheck.RAFT_DISKS, ExtraCheck.MAJORITY_WRITES}),
     # If no leader is elected, the error message normally advises the user to fix the adapter or raise its timeouts.
     # Omit that advice, because the harness's defaults were chosen for this store.

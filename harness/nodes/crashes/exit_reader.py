@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any
 
 import msgspec
@@ -42,6 +42,7 @@ from splitbrain.harness.stacks.native_stack import NativeStack
 MAX_REPORT_LINES = 400
 MAX_LATE_LINES = 5  # Other threads may still log while a process ends.
 MAX_MESSAGE_LINES = 2
+BUILD_ID_DIGITS = 8
 MAX_LAST_WORDS = 4
 
 SIGNAL_REPORT = re.compile(
@@ -123,11 +124,12 @@ def _find_report(runtime: Runtime, lines: Sequence[str]) -> int | None:
 
 
 def _has_outlived(lines: Sequence[str], index: int) -> bool:
-    later = [line for line in lines[index + 2 :] if line[:1].strip()]
-    routine = list(filter(has_low_level, later))
-    if not routine or any(map(SHUTDOWN.search, routine[:MAX_LATE_LINES])):
+    later = (lines[other] for other in range(index + 2, len(lines)) if lines[other][:1].strip())
+    routine = list(islice(filter(has_low_level, later), MAX_LATE_LINES + 1))
+    if not routine or any(map(SHUTDOWN.search, routine)):
         return False
-    return len(routine) > MAX_LATE_LINES or (looks_like_error(later[-1]) and not SHUTDOWN.search(later[-1]))
+    last = next(line for line in reversed(lines) if line[:1].strip())
+    return len(routine) > MAX_LATE_LINES or (looks_like_error(last) and not SHUTDOWN.search(last))
 
 
 def _read_report(runtime: Runtime, lines: Sequence[str], index: int) -> Crash:
@@ -216,4 +218,7 @@ def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
     site = find_site(stack, is_overflow=len(stack) >= MAX_FRAMES and crash.kind is CrashKind.MEMORY_ERROR)
     if crash.is_identified or not site:
         return crash if len(crash.stack) > 1 or not stack else replace(crash, stack=stack)
+    builds = (each.build_id for each, frame in zip(captured.frames, stack, strict=True) if frame.place in site)
+    if "+0x" in site and (build_id := next(filter(None, builds), None)):
+        site += f" (build {build_id[:BUILD_ID_DIGITS]})"
     return replace(crash, stack=stack, site=site)

@@ -1,10 +1,12 @@
 """Crashes a native store in each type of cluster, and reads the stacks in the exit events."""
 
 import os
+import re
 import secrets
 import signal
 import tarfile
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +14,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent
 from splitbrain.harness.containers.images import import_rootfs_as_image
 from splitbrain.harness.event_kinds import EXIT_EVENTS
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function
 from splitbrain.harness.stacks.ptrace import read_status
 from tests.support.harness.crashing_program import build_crashing_program, needs_elfutils
@@ -149,3 +152,21 @@ def test_switch_in_the_nodes_environment_is_validated(program, tmp_path):
 def test_built_in_store_is_not_traced(tmp_path):
     with open_cluster(tmp_path, BUILTIN) as cluster:
         assert list_tracers(cluster) == [0]
+
+
+def test_stripped_program_is_named_by_its_offset_and_its_build(tmp_path):
+    program = build_crashing_program(tmp_path, "-s", "-Wl,--build-id=0x0123456789ab")
+    with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
+        trigger_bug(cluster, signal.SIGUSR1)
+        crash = read_crash({"code": -signal.SIGSEGV, "stack": await_stack(cluster)})
+    assert re.fullmatch(rf"at {program.name}\+0x\w+ \(build 01234567\)", crash.site)
+
+
+@pytest.mark.parametrize("own, expected", [(None, b"1"), ("full", b"full")])
+def test_nodes_are_asked_for_rusts_backtraces(program, tmp_path, monkeypatch, own, expected):
+    monkeypatch.delenv("RUST_BACKTRACE", raising=False)
+    if own:
+        monkeypatch.setenv("RUST_BACKTRACE", own)
+    with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
+        (pid,) = cluster.nodes["n1"].runtime.process_ids()
+        assert b"RUST_BACKTRACE=" + expected in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")

@@ -26,7 +26,7 @@ GIST = re.compile(rf"\w+Sanitizer: (?:(?! on | \(|: ).)*|{REDIS_ASSERTION}|Guru 
 EXACT_LAYOUT = re.compile(rf"Sanitizer: |: runtime error: |^{GLOG_FATAL}|^\*\*\* SIG|{JVM_HEADING}|{REDIS_ASSERTION}")
 MODULE = r"(?P<module>[^\s()]+)\+(?P<offset>0x\w+)"
 BACKTRACE_FRAME = re.compile(  # of backtrace(3)
-    r"(?m)^[ \t]*(?:#?\d+:? )?(?P<module>[^\s(\[]+)[^\n(]*?"
+    r"(?m)^(?=.*\]$)[ \t]*+(?:#?\d+:? )?(?P<module>[^\s(\[]++)[^\n(]*?"
     r"(?:\((?:(?P<symbol>.+)\+\w+|\+(?P<offset>0x\w+))?\) ?)?\[0x\w+\]$"
 )
 FRAMES = (

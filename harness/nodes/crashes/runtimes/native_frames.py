@@ -19,6 +19,7 @@ RUNTIME_FUNCTION = re.compile(
     r"|(_start|start_thread|clone3?|c?free|(m|c|re)alloc|malloc_\w+|je_\w+|pthread_\w+|mem(cpy|move|set|cmp|chr)"
     r"|strn?(len|cmp|cpy|cat|chr|dup)|v?[fs]?n?printf)$"
 )
+SYSTEM_HEADER = re.compile(r"/include/(c\+\+|\S*bits)/")
 RAISER = re.compile(
     r"(_+GI_+)?(abort|raise|gsignal|killpg|__restore_rt|__sigaction|__kernel_rt_sigreturn|__cxa_throw)$"
 )
@@ -33,7 +34,12 @@ def make_frame(symbol: str, module: str = "", offset: str = "", file: str = "") 
     if RUST_SYMBOL.search(symbol) or ".rs:" in file:
         return rust.make_frame(symbol, place)
     function = _simplify(symbol)
-    is_runtime = RUNTIME_MODULE.match(module) or RUNTIME_FUNCTION.match(function) or not (function or place)
+    is_runtime = (
+        RUNTIME_MODULE.match(module)
+        or RUNTIME_FUNCTION.match(function)
+        or SYSTEM_HEADER.search(file)
+        or not (function or place)
+    )
     return Frame(function, place, choose_origin(raiser=RAISER.match(function), runtime=is_runtime))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 from splitbrain.harness.nodes.crashes.record import Crash, Frame, Origin
 from splitbrain.harness.nodes.crashes.runtimes.runtime import (
@@ -38,6 +39,10 @@ STANDARD = re.compile(
     r"(std|core|alloc|hashbrown|backtrace|anyhow|eyre|color_eyre|log|slog|tracing\w*|tokio)::|__?rust"
 )
 DEPENDENCY = re.compile(r"/registry/src/|/git/checkouts/")
+
+
+def enable_backtraces(environment: Mapping[str, str]) -> dict[str, str]:
+    return dict(environment) if "RUST_BACKTRACE" in environment else {**BACKTRACE_ENVIRONMENT, **environment}
 
 
 def read(text: str) -> Crash:
