@@ -155,7 +155,7 @@ def test_built_in_store_is_not_traced(tmp_path):
 
 
 def test_stripped_program_is_named_by_its_offset_and_its_build(tmp_path):
-    program = build_crashing_program(tmp_path, "-s", "-Wl,--build-id=0x0123456789ab")
+    program = build_crashing_program(tmp_path, "-s", "-Wl,--build-id=0x0123456789abcdef")
     with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
         trigger_bug(cluster, signal.SIGUSR1)
         crash = read_crash({"code": -signal.SIGSEGV, "stack": await_stack(cluster)})

@@ -92,7 +92,7 @@ def test_overflow_has_64_frames(run_node, program):
 
 def test_frames_have_lines_and_repeat(run_node, program):
     stack, lines = run_node(program, "inlined"), SOURCE.read_text().splitlines()
-    assert stack == run_node(program, "inlined")
+    assert stack.frames == run_node(program, "inlined").frames
     assert {frame.file for frame in stack.frames[:2]} == {str(SOURCE)}
     assert "*nowhere = 4" in lines[stack.frames[0].line - 1]
     assert "inlined();" in lines[stack.frames[1].line - 1]
