@@ -1,18 +1,22 @@
 """Checks that all replicas hold the same data after the faults have healed.
 
 Replicas may lag, and operations with an unknown outcome may still take effect. So a difference is a violation only if
-it stays exactly the same for as long as the store is given to recover from a fault.
+it stays exactly the same for as long as the store is given to recover from a fault. If a lag can explain it
+(`replica_lag.py`), the replicas get the overtime too, since a store may retry a snapshot only after a long pause.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
+from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
+from splitbrain.harness.analysis.replica_lag import Lag, find_lag
 from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
+from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -57,10 +61,16 @@ class ReplicaComparison:
         used_keys: Collection[str],
         start_ns: int,
         recovery_ns: int,
+        *,
+        lag_timeout_ns: int = 0,
+        read_history: Callable[[], Sequence[Mapping[str, Any]]] = tuple,
     ) -> None:
         self._nodes, self._read_replica, self._used_keys = nodes, read_replica, used_keys
         self._start_ns, self._recovery_ns = start_ns, recovery_ns
+        self._lag_timeout_ns, self._read_history = lag_timeout_ns, read_history
         self._differences: Differences = {}
+        self._lag: Lag | None = None  # It is looked for once the differences have lasted for `recovery_ns`.
+        self.longest_lag_ns = 0  # for how long such a lag has stood still
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
         self._all_read_ns = start_ns  # The last time at which every replica involved in a mismatch could be read.
@@ -79,6 +89,7 @@ class ReplicaComparison:
             return
         if differences != self._differences:
             self._differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
+            self._lag = None
         self._stable_rounds += 1
         stable_ns = now_ns - self._stable_since_ns
         if not differences:
@@ -86,11 +97,23 @@ class ReplicaComparison:
                 self.summary = self._describe_agreement(states)
                 self.is_complete = len(states) == len(self._nodes)
         elif stable_ns >= self._recovery_ns and self._stable_rounds >= MIN_STABLE_ROUNDS:
-            self.finding = _divergence_finding(differences, self._stable_since_ns, stable_ns)
-            self.is_complete = True
-            self.summary = f"the replicas differ in {format_count(len(differences), 'key')}"
-        if self.summary is None and now_ns - self._start_ns >= MAX_RECOVERY_TIMEOUTS * self._recovery_ns:
+            self._judge_stable_difference(states, stable_ns)
+        if (
+            self.summary is None
+            and not stable_ns
+            and now_ns - self._start_ns >= MAX_RECOVERY_TIMEOUTS * self._recovery_ns
+        ):
             self.summary = "the replicas could not be compared, because they kept changing"
+
+    def _judge_stable_difference(self, states: Mapping[str, Mapping[str, Any]], stable_ns: int) -> None:
+        self._lag = self._lag or find_lag(states, self._read_history())
+        if self._lag and stable_ns < self._lag_timeout_ns:
+            self.longest_lag_ns = max(self.longest_lag_ns, stable_ns)
+            return
+        finding = _divergence_finding(self._differences, self._stable_since_ns, stable_ns)
+        self.finding = _add_lag(finding, self._lag) if self._lag else finding
+        self.is_complete = True
+        self.summary = f"the replicas differ in {format_count(len(self._differences), 'key')}"
 
     def _is_differing_replica_unreadable(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
         """Returns whether to postpone the comparison, because a replica that had different data is now unreadable.
@@ -156,6 +179,15 @@ def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int)
         key=key,
         other_keys=tuple(differences)[1:MAX_LISTED_KEYS],
     )
+
+
+def _add_lag(finding: Finding, lag: Lag) -> Finding:
+    if not lag.is_shown:
+        advice = f"the values do not rule out a lag; {ADVICE_RECOVERY_TIMEOUT}"
+        return msgspec.structs.replace(finding, evidence=f"{finding.evidence}\n{advice}")
+    headline = f"{join_with_and(lag.nodes)} lagged behind, and did not catch up"
+    evidence = f"{headline}\n{finding.evidence}\n{ADVICE_RECOVERY_TIMEOUT}"
+    return msgspec.structs.replace(finding, part=LAG, node=lag.nodes[0], evidence=evidence)
 
 
 def _format_differing_value(value: str, all_values: Collection[str]) -> str:

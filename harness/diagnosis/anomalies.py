@@ -20,6 +20,7 @@ from splitbrain.harness.diagnosis.node_roles import RESTARTED
 # reserves that name for data that the store has lost.
 MISSED_UPDATE = "missed-update"
 AFTER_CRASH = "after-crash"  # the detail of a loss, if a node went down between the update and the wrong response
+LAG = "lag"  # the detail of replicas that differ, if some are only behind
 REMOVED_TWICE = "or-lost-removal"  # the detail of an element that came out of a queue twice
 CAS_REQUESTS = ("put:if-value", "put:if-version", "transaction:if-value", "transaction:if-version")
 EXTRA_UPDATES = (rules.REFUSED, rules.TWICE)
@@ -152,6 +153,12 @@ _OF_NODES = (
         "replicas",
         "the replicas differ",
         sign_of=(rules.DIVERGED,),
+        follows_from=(*_DAMAGE, rules.VANISHED, *EXTRA_UPDATES),
+    ),
+    AnomalyType(
+        f"replicas/{LAG}",
+        "a replica lagged behind, and did not catch up",
+        may_be=(rules.DIVERGED,),
         follows_from=(*_DAMAGE, rules.VANISHED, *EXTRA_UPDATES),
     ),
     AnomalyType("liveness", "the cluster did not recover after the faults were healed", follows_from=("exit",)),

@@ -9,6 +9,7 @@ from splitbrain.harness.adapters.api import READ_AFTER_WRITE
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
 from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.liveness import has_read_succeeded
+from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
 from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
@@ -280,10 +281,16 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
         loop.log.caveats.append(f"the replicas were not compared: {READ_AFTER_WRITE} lets a minority miss a write")
         return
     used_keys = {op.key for op in loop.load.final_ops()}
-    timeout_ns = loop.log.recovery_timeout_ns
-    if loop.has_lasting_disagreement:  # The replicas have had their time to catch up.
-        timeout_ns = min(timeout_ns, REPLICA_CONFIRMATION_NS)
-    comparison = ReplicaComparison(nodes, loop.read_replica, used_keys, loop.elapsed_ns(), timeout_ns)
+    timeout_ns, lag_timeout_ns = _choose_replica_timeouts(loop)
+    comparison = ReplicaComparison(
+        nodes,
+        loop.read_replica,
+        used_keys,
+        loop.elapsed_ns(),
+        timeout_ns,
+        lag_timeout_ns=lag_timeout_ns,
+        read_history=loop.recording.read_history,
+    )
     comparison.run_round(loop.elapsed_ns())
     if comparison.summary is None:
         loop.progress.print_message("waiting for the replicas to converge")
@@ -301,3 +308,15 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
         loop.log.caveats.append(comparison.summary)
     if comparison.finding is not None:
         loop.log.findings.append(comparison.finding)
+    elif comparison.longest_lag_ns >= loop.log.recovery_timeout_ns:
+        seconds = comparison.longest_lag_ns / SECOND
+        loop.log.caveats.append(f"a lagging replica stood still for {seconds:.0f} s; {ADVICE_RECOVERY_TIMEOUT}")
+
+
+def _choose_replica_timeouts(loop: LoopState) -> tuple[int, int]:
+    """Returns for how long any difference may stay the same, and one that may be a lag."""
+    log, timeout_ns = loop.log, loop.log.recovery_timeout_ns
+    if loop.has_lasting_disagreement:  # The replicas have had their time to catch up.
+        return min(timeout_ns, REPLICA_CONFIRMATION_NS), 0
+    # Missing the default timeout is no violation.
+    return timeout_ns, timeout_ns if log.recovery.declared_timeout_seconds else log.longest_wait_ns

@@ -76,6 +76,9 @@ class Recording(Protocol):
     def append_line(self, file: str, line: dict[str, Any]) -> None:
         """Appends a line to another file of the run, such as faults.jsonl."""
 
+    def read_history(self) -> list[dict[str, Any]]:
+        """Returns the invocations and completions so far."""
+
     def close(self) -> None:
         """Releases the recording's open files at the end of the run."""
 
@@ -101,6 +104,9 @@ class FolderRecording:
     def append_line(self, file: str, line: dict[str, Any]) -> None:
         self._folder.append_json_line(file, mask_exit_details(line))
 
+    def read_history(self) -> list[dict[str, Any]]:
+        return read_json_lines(self._folder.path / "history.jsonl")
+
     def close(self) -> None:
         self._history_file.close()
 
@@ -123,6 +129,9 @@ class MemoryRecording:
 
     def append_line(self, file: str, line: dict[str, Any]) -> None:
         self.lines.setdefault(file, []).append(line)
+
+    def read_history(self) -> list[dict[str, Any]]:
+        return self.events
 
     def close(self) -> None:
         """Does nothing, because this recording has no open files."""

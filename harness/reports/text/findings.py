@@ -12,7 +12,7 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
-from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE, get_anomaly_type
+from splitbrain.harness.diagnosis.anomalies import LAG, REMOVED_TWICE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding
 from splitbrain.harness.diagnosis.signatures import Signature, compute_finding_signature, parse_signature
 from splitbrain.harness.faults.storage.power import POWER, UNSYNCED_NAMES
@@ -172,6 +172,8 @@ def _prefix_with_check(finding: Finding, evidence: str) -> str:
             return f"liveness: {evidence}"
         case Check.LIVENESS:
             return f"liveness: {finding.rule}: {evidence}"
+        case Check.REPLICAS if finding.part == LAG:
+            return f"liveness: replicas: {evidence}"
         case Check.EXIT if finding.outcome == Outcome.VIOLATION:
             return f"safety: exit: {evidence}"
     return REASON_TEMPLATES.get(finding.check, "{evidence}").format(**fields)

@@ -11,7 +11,9 @@ from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, se
 from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -19,13 +21,25 @@ from splitbrain.harness.util.units import SECOND
 NODES = ("n1", "n2", "n3")
 STATE = {"a": 1, "b": [1, 2]}
 RECOVERY_SECONDS = 10
+UPDATES = [("write", "a", 7), ("append", "b", 1), ("cas", "a", [7, 1]), ("txn", "", [["append", "b", 2]])]
+HISTORY = [
+    {"process": 0, "type": type_, "f": f, "key": key, "value": value, "t": 2 * number + (type_ == "ok")}
+    for number, (f, key, value) in enumerate(UPDATES)
+    for type_ in ("invoke", "ok")
+]
 
 
-def run_comparison(state_of_n3, step_seconds=1):
+def run_comparison(state_of_n3, step_seconds=1, **options):
     """Returns the finished comparison and how long it took. `state_of_n3` is a function of the time."""
     seconds = 0
     comparison = ReplicaComparison(
-        NODES, lambda node: state_of_n3(seconds) if node == "n3" else STATE, STATE, 0, RECOVERY_SECONDS * SECOND
+        NODES,
+        lambda node: state_of_n3(seconds) if node == "n3" else STATE,
+        STATE,
+        0,
+        RECOVERY_SECONDS * SECOND,
+        read_history=lambda: HISTORY,
+        **options,
     )
     while True:
         comparison.run_round(seconds * SECOND)
@@ -143,3 +157,41 @@ def test_local_state_that_returns_a_status_is_not_compared():
 def test_intermittently_unreadable_replica_cannot_hide_its_difference():
     comparison, _ = run_comparison(lambda seconds: None if seconds % 4 == 3 else {**STATE, "a": 2})
     assert comparison.finding.node == "n3"
+
+
+def test_replica_that_is_behind_may_catch_up_in_the_overtime():
+    comparison, _ = run_comparison(lambda seconds: STATE if seconds > 50 else {"a": 7}, lag_timeout_ns=70 * SECOND)
+    assert (comparison.finding, comparison.is_complete, comparison.longest_lag_ns) == (None, True, 50 * SECOND)
+
+
+@pytest.mark.parametrize(
+    "state, signature, seconds",
+    [
+        ({}, "replicas/lag", 70),
+        ({"a": "7", "b": "1"}, "replicas/lag", 70),
+        pytest.param({"a": 7, "b": [1, 2]}, "replicas", 70, id="a skipped write, or a lagging shard"),
+        pytest.param({**STATE, "digest": "x9"}, "replicas", 70, id="an opaque value"),
+        pytest.param({"a": 1, "b": [2]}, "replicas", 10, id="a hole"),
+        pytest.param({"a": 5, "b": [1]}, "replicas", 10, id="a value that nobody wrote"),
+    ],
+)
+def test_only_a_replica_in_an_earlier_state_is_called_lagging(state, signature, seconds):
+    comparison, elapsed_seconds = run_comparison(lambda _: state, lag_timeout_ns=70 * SECOND)
+    failure, line = identify(comparison.finding), format_finding_as_line(comparison.finding)
+    assert (failure.signature, comparison.finding.node, elapsed_seconds) == (signature, "n3", seconds)
+    assert ("recovery_timeout_seconds" in line) == (seconds == 70)
+    assert line.startswith("safety") == (signature == "replicas")
+    assert match_failure(Failure("replicas"), failure) is Match.SAME
+    assert match_failure(Failure("updates-diverged"), failure) is Match.POSSIBLE
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_follower_that_stops_replicating_is_called_lagging_in_a_real_store(tmp_path):
+    source, apply = Path(skeleton.__file__).parent, " " * 20 + "append_to_log(key, value)\n"
+    stall = apply.rstrip() + " if ADDRESS != NODES[2] or len(log) < 9 else None\n"
+    (tmp_path / "store.py").write_text((source / "store.py").read_text().replace(apply, stall))
+    (tmp_path / "adapter.py").write_text((source / "adapter.py").read_text() + ADAPTER_METHODS)
+    options = {"seconds": 10.0, "rate": 20.0, "recovery_seconds": 1.0, "skip_adapter_check": True}
+    plan = Plan(system=str(tmp_path / "adapter.py"), nodes=3, faults=(), out=str(tmp_path), **options)
+    assert compute_violation_signatures(run_plan(plan, SilentProgress()).findings) == ("replicas/lag",)

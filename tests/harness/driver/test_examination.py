@@ -216,10 +216,10 @@ def test_replica_that_is_always_a_little_behind_serves_stale_reads(lag_seconds: 
     assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == {"stale-read"}
 
 
-@pytest.mark.parametrize("until_seconds, waited_seconds", [(math.inf, 2), (8, PLAN.recovery_seconds)])
+@pytest.mark.parametrize("until_seconds, waited_seconds", [(math.inf, 2), (8, 140)])
 def test_replicas_get_their_time_to_catch_up_only_once(until_seconds: float, waited_seconds: float) -> None:
     log = run_store(lag_at_n1(until_seconds), stops=False, read_replica=lambda node: {"r0": node == "n1"})
-    assert log.findings[-1].evidence.endswith(f"did not change for {waited_seconds:.0f} s")
+    assert f"did not change for {waited_seconds:.0f} s" in log.findings[-1].evidence
 
 
 @pytest.mark.parametrize("is_hurried, max_seconds", [(False, 27), (True, 13)])
@@ -232,7 +232,7 @@ def test_diverged_store_is_awaited_once_and_only_briefly_in_a_hurry(max_seconds:
     plan = replace(PLAN, workloads=("register",))
     log = run_store(respond, stops=False, plan=plan, read_replica=lambda node: {"r0": node}, is_hurried=is_hurried)
     assert any("waited only briefly" in caveat for caveat in log.caveats) == is_hurried
-    assert log.findings[-1].evidence.endswith("did not change for 2 s")
+    assert "did not change for 2 s" in log.findings[-1].evidence
     assert max_seconds - 8 < measure_seconds(log) < max_seconds
 
 
@@ -261,4 +261,4 @@ def test_round_that_the_deadline_cuts_short_does_not_restart_the_wait() -> None:
     for milliseconds in range(0, 40, 2):  # The examination begins a little after the final reads.
         plan = replace(plan, recovery_seconds=last_round - times[0] - milliseconds / 1000)
         log = run_store(lag_at_n1(math.inf), stops=False, plan=plan, read_replica=lambda node: {"r0": node == "n1"})
-        assert log.findings[-1].evidence.endswith("did not change for 2 s")
+        assert "did not change for 2 s" in log.findings[-1].evidence
