@@ -17,6 +17,7 @@ from splitbrain.harness.cluster import UnsupportedFault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard, PowerCutLosses
+from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.storage.power import POWER, PREPARATION_NS
@@ -80,7 +81,7 @@ def describe_untested_durability(log: RunLog) -> Iterator[str]:
             yield f"possibly not tested: {subject}, since {_explain_untested_cuts(log, cuts)}"
         if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
             yield f"not tested: the durability of {paths}, which the store syncs outside its data folder or volumes"
-        if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
+        if paths := _format_mixed_paths(cuts):
             yield f"some power cuts kept all writes to {paths}, which the store opens both with and without O_DSYNC"
     if log.disks.needs_io_uring:
         yield f"not tested: durability, since {NEEDS_IO_URING}"
@@ -194,7 +195,7 @@ def _were_all_restarting(log: RunLog, cuts: list[tuple[str, PowerCutLosses]]) ->
 
 
 def _explain_untested_cuts(log: RunLog, cuts: list[tuple[str, PowerCutLosses]]) -> str:
-    if paths := _format_paths(path for _, losses in cuts for path in losses.mixed_paths):
+    if paths := _format_mixed_paths(cuts):
         return f"the store opens {paths} with and without O_DSYNC, which Splitbrain tells apart only after a restart"
     if paths := _format_paths(path for _, losses in cuts for path in losses.outside_paths):
         return f"the store syncs {paths} outside its data folder or volumes"
@@ -206,6 +207,12 @@ def _explain_untested_cuts(log: RunLog, cuts: list[tuple[str, PowerCutLosses]]) 
     if paths := _format_paths(path for _, losses in cuts for path in losses.damaged_paths):
         return f"{nodes} synced nothing in the data folder or volumes just before the cuts, which reached only {paths}"
     return f"the power cuts found no recent write in the data folder or volumes of {nodes}"
+
+
+def _format_mixed_paths(cuts: list[tuple[str, PowerCutLosses]]) -> str:
+    """Patterns give the segments of a log one caveat, in a run and across a campaign."""
+    paths = (path for _, losses in cuts for path in losses.mixed_paths)
+    return _format_paths(map(replace_path_counters_with_wildcards, paths))
 
 
 def _format_paths(paths: Iterable[str]) -> str:

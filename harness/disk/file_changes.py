@@ -114,7 +114,10 @@ class FileChanges:
         if flags & os.O_TRUNC and status.st_mode & stat.S_IWUSR:
             file.record_resize(0, thread_id)
         if file.are_all_writes_synchronous:
-            file.has_plain_writer |= not flags & O_DSYNC
+            if not flags & O_DSYNC and not file.has_plain_writer:
+                file.has_plain_writer = True
+                if state.is_tracking:
+                    file.update_copy()  # Only what changes from now on can be a plain write.
         elif flags & O_DSYNC and not self.are_writes_intercepted:
             has_plain_writes = state.is_tracking and file.has_unsynced_writes and not flags & os.O_TRUNC
             other_flags = iter_flags_of_writers(thread_id, file.inode)

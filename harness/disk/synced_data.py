@@ -388,6 +388,7 @@ class DurableState:
             self._commit_journal()
         tree = self._choose_strict_names(rng) if strict_names else self._journaled_tree()
         surviving_inodes = {entry.inode for entry in tree.values()}
+        mixed_inodes = {inode for inode, file in self._files.items() if file.may_hide_plain_writes()}
         lost_blocks_by_inode = {
             inode: file.apply_power_cut_to_copy(rng, zero_tails=zero_tails, torn_bytes=torn_bytes)
             for inode, file in self._files.items()
@@ -421,7 +422,7 @@ class DurableState:
             damaged_paths=_format_first_paths(damaged_paths),
             has_recent_syncs=self._has_recent_syncs
             or any(os.fstat(file.fd).st_ctime_ns >= self._prepared_at_ns for file in synchronous_files.values()),
-            mixed_paths=_format_first_paths(path for path, file in synchronous_files.items() if file.has_plain_writer),
+            mixed_paths=_format_first_paths(path for path, file in files.items() if file.inode in mixed_inodes),
             outside_paths=_format_first_paths(self._outside_paths.values()),
             torn_paths=_format_first_paths(path for path, file in files.items() if file.is_torn),
             safeguards=dict(safeguards[:MAX_LOST_PATHS]),

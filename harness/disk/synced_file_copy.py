@@ -135,6 +135,15 @@ class DurableFile:
         status = os.fstat(self.fd)
         return bool(status.st_size) and not self.has_deferred_sync and status.st_mtime_ns != self._copied_mtime_ns
 
+    def may_hide_plain_writes(self) -> bool:
+        """Returns whether a power cut would keep writes only because it cannot tell them from those with O_DSYNC."""
+        if not (self.are_all_writes_synchronous and self.has_plain_writer):
+            return False
+        size = os.fstat(self.fd).st_size
+        with open_or_create_file(self.copy_path) as copy_fd:
+            # The mtime is too coarse to show a write that came right after a sync.
+            return size > os.fstat(copy_fd).st_size or self._copy_surviving_overwrites(copy_fd, size, None) > 0
+
     def is_plain_overwrite(self, start: int, end: int) -> bool:
         """Returns whether a range can be synced without a change to the file's size or extents on the disk."""
         self._confirm_truncation()

@@ -201,3 +201,9 @@ def test_harsh_cut_is_noted_only_if_it_can_matter(check: Check, node: str, secon
     ]
     violation = Finding(Outcome.VIOLATION, check, node=node, at_ns=seconds * SECOND)
     assert len(make_notes_about_disk_model(log, [violation])) == note_count
+
+
+def test_numbered_mixed_files_are_named_by_their_pattern() -> None:
+    log = create_empty_run_log(Plan(nodes=1, faults=("power",)), ())
+    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 7, 0, [], mixed_paths=["wal/0a1.seg", "wal/0b2.seg"])))
+    assert "opens wal/*.seg with" in list_caveats(log, {})[0]

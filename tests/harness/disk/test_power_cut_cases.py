@@ -149,3 +149,12 @@ def test_msync_is_a_crash_point(node: Node) -> None:
     node.disks.arm_trap("n1", TrapSpec(None))
     node.run_and_cut_power("mmap(open('f', RW), 0).flush()")
     assert node.disks.trap_state("n1").seen == ("sync f",)
+
+
+@pytest.mark.parametrize(
+    "calls, is_reported",
+    [("ftruncate(p, 2); fsync(p)", False), ("read(p, 1)", False), ("fsync(p); write(p, b'x')", True)],
+)
+def test_reopened_file_is_reported_only_after_an_unsynced_write(node: Node, calls: str, *, is_reported: bool) -> None:
+    opens = "s = open('f', RW | O_DSYNC); write(s, b'one'); close(s); p = open('f', RW)"
+    assert bool(node.run_and_cut_power(f"{opens}; {calls}").mixed_paths) == is_reported
