@@ -253,7 +253,7 @@ def wait_until_nodes_serve_again(lifecycle: FaultLifecycle, nodes: Sequence[Clus
         recovered.update(node.name for node in nodes if node.is_serving)
         if len(recovered) != len(nodes):
             return None
-        return {"answering": sorted(recovered)}
+        return {"listening": sorted(recovered)}
 
     def describe_unrecovered_nodes() -> Evidence:
         return {"silent": [node.name for node in nodes if node.name not in recovered]}

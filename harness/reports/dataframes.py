@@ -11,6 +11,7 @@ from typing import Any
 
 import pandas as pd
 
+from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
 from splitbrain.harness.reports.run_index import RunIndex, build_runs_table
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.tables import build_operations_table, build_typed_table
@@ -68,7 +69,7 @@ class Run:
                 fault.took_effect,
                 fault.has_recovered,
             )
-            for fault in self._files.faults
+            for fault in withdraw_failed_recoveries(self._files).faults
         ]
         return build_typed_table(rows, FAULT_COLUMNS)
 

@@ -33,6 +33,7 @@ from splitbrain.harness.reports.counterexample import (
     is_user_invariant_violation,
 )
 from splitbrain.harness.reports.coverage.role_table import tabulate_fault_counts_by_node_role
+from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
 from splitbrain.harness.reports.overview.summary import Overview, build_overview
 from splitbrain.harness.reports.performance_summary import summarize_performance
@@ -98,7 +99,7 @@ def render_report(folder: Path) -> str:
     Raises:
         FileNotFoundError: The folder has no run.json.
     """
-    run = read_run(folder)
+    run = withdraw_failed_recoveries(read_run(folder))
     outcome = get_recorded_run_outcome(run)
     overview = build_overview(run)
     story = overview.story if overview else None

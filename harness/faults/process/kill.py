@@ -161,10 +161,10 @@ def wait_for_killed_nodes_to_restart(
                 serving_pids.setdefault(node.name, node.pid)
         if len(serving_pids) != len(new_pids):
             return None
-        return {"pids_before": old_pids, "pids_answering": serving_pids}
+        return {"pids_before": old_pids, "pids_listening": serving_pids}
 
     def describe_restart_timeout() -> Evidence:
-        return {"pids_before": old_pids, "pids_after": new_pids, "pids_answering": serving_pids}
+        return {"pids_before": old_pids, "pids_after": new_pids, "pids_listening": serving_pids}
 
     lifecycle.await_recovery(probe_all_restarted, describe_restart_timeout, pids=new_pids)
 

@@ -58,7 +58,7 @@ def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
                 running_again.append(node.name)
         if len(running_again) != len(stopped_pids):
             return None
-        return {"answering": running_again}
+        return {"listening": running_again}
 
     with lifecycle.heal_on_exit(resume_nodes):
         if not lifecycle.poll_until(stop_nodes):
@@ -68,7 +68,7 @@ def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     # Target nodes that were down for the whole fault were never paused, so the report leaves them out.
     lifecycle.resolved["nodes"] = [name for name in targets.nodes if name in stopped_pids]
     lifecycle.await_recovery(
-        probe_all_running, lambda: {"answering": running_again, "asked": sorted(stopped_pids)}, resumed=resumed
+        probe_all_running, lambda: {"listening": running_again, "asked": sorted(stopped_pids)}, resumed=resumed
     )
 
 

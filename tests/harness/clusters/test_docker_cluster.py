@@ -121,7 +121,7 @@ def test_partition_survives_the_restart_of_a_container(observer):
     observer.inject_and_await_effect(partition)
     assert observer.inject_and_await_effect(kill).evidence["wait_status"] == {"n1": "killed by signal 9"}
     evidence = observer.heal_and_await_recovery(kill).evidence
-    assert (evidence["pids_before"], evidence["pids_answering"]) == ({"n1": old_pid}, {"n1": node.pid})
+    assert (evidence["pids_before"], evidence["pids_listening"]) == ({"n1": old_pid}, {"n1": node.pid})
     assert node.pid != old_pid
     pair = (node.address, observer.cluster.nodes["n3"].address)
     assert observer.cluster.backend.network.probe_reachability([pair]) == {pair: False}
@@ -132,7 +132,7 @@ def test_pause_reports_the_process_state_and_keeps_the_node_from_responding(obse
     pause = make_fault("pause", "pause", "n3")
     assert observer.inject_and_await_effect(pause).evidence == {"state": {"n3": "T"}}
     assert read_node_statuses(observer.cluster)["n3"] is None
-    assert observer.heal_and_await_recovery(pause).evidence == {"answering": ["n3"]}
+    assert observer.heal_and_await_recovery(pause).evidence == {"listening": ["n3"]}
 
 
 def test_resources_of_a_live_run_are_not_reaped(observer, engine):

@@ -133,7 +133,7 @@ def test_kill_reports_the_wait_status_and_its_heal_restarts_the_nodes_with_their
     assert read_node_statuses(observer.cluster) == dict.fromkeys(NODES)
     attempts = observer.run_request(make_write_request(1, "n3", 42, 2.0)).attempts
     assert ("n3", "connect-failed", False) in {(attempt.node, attempt.error, attempt.sent) for attempt in attempts}
-    new_pids = observer.heal_and_await_recovery(kill).evidence["pids_answering"]
+    new_pids = observer.heal_and_await_recovery(kill).evidence["pids_listening"]
     assert new_pids == {name: node.pid for name, node in observer.cluster.nodes.items()}
     assert not set(new_pids.values()) & set(old_pids.values())
     assert observer.await_event("started", since).fields["last"] > 0
@@ -145,7 +145,7 @@ def test_pause_reports_the_process_state_and_keeps_the_node_from_responding(obse
     pause = make_fault("pause", "pause", "leader")
     assert observer.inject_and_await_effect(pause).evidence == {"state": {leader: "T"}}
     assert read_node_statuses(observer.cluster)[leader] is None
-    assert observer.heal_and_await_recovery(pause).evidence == {"answering": [leader]}
+    assert observer.heal_and_await_recovery(pause).evidence == {"listening": [leader]}
 
 
 def test_paused_node_can_be_killed_and_restarts_unpaused(observer):

@@ -32,7 +32,7 @@ def test_kill_takes_effect_and_heals(fake_nodes: FaultFixture) -> None:
         "wait_status": dict.fromkeys(["n1", "n2"], "killed by signal 9"),
         "pids": {"n1": 1, "n2": 1},
     }
-    assert fake_nodes.progress[-1][1] == {"pids_before": {"n1": 1, "n2": 1}, "pids_answering": {"n1": 2, "n2": 2}}
+    assert fake_nodes.progress[-1][1] == {"pids_before": {"n1": 1, "n2": 1}, "pids_listening": {"n1": 2, "n2": 2}}
 
 
 def test_nodes_killed_together_restart_in_parallel(fake_nodes: FaultFixture, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -152,7 +152,7 @@ def test_node_is_restarted_if_its_kill_fails(fake_nodes: FaultFixture) -> None:
 def test_pause_takes_effect_and_heals(fake_nodes: FaultFixture) -> None:
     run_pause(fake_nodes, "n1")
     assert fake_nodes.phases == SUCCESSFUL_PHASES
-    assert (fake_nodes.progress[1][1], fake_nodes.progress[-1][1]) == ({"state": {"n1": "T"}}, {"answering": ["n1"]})
+    assert (fake_nodes.progress[1][1], fake_nodes.progress[-1][1]) == ({"state": {"n1": "T"}}, {"listening": ["n1"]})
 
 
 def test_pause_that_stops_no_process_reports_no_effect(
