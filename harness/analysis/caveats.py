@@ -100,7 +100,7 @@ def _describe_unfinished_moves(log: RunLog) -> Iterator[str]:
     ends = [step for step in log.fault_steps if "completed" in step.evidence]
     finished = {log.fault_by_id(step.fault).kind for step in ends if step.evidence["completed"]}
     for move in sorted({log.fault_by_id(step.fault).kind for step in ends} - finished):
-        yield f"not tested: the last steps of compound:{move}, which never ran to its end"
+        yield f"not tested: the state that compound:{move} aims at, which it never reached"
 
 
 def _has_taken_effect(log: RunLog, fault: Fault) -> bool:

@@ -132,6 +132,7 @@ def _combine_kind_counts(kinds: Sequence[FaultKindSummary]) -> list[FaultKindSum
                 _compute_total_after_all_runs([(summary.tries, summary.total_tries) for summary in summaries])
             ),
             failures=max(summary.failures for summary in summaries),
+            was_started=any(summary.was_started for summary in summaries),
         )
         for name, summaries in by_name.items()
     ]

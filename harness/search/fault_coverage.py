@@ -40,6 +40,7 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
     total_tries: int
     # `failures` counts how often the fault was the last one to be injected before a violation.
     failures: int
+    was_started: bool = False  # in any run, even if that was no try
 
     @property
     def fault_type(self) -> str:
@@ -91,6 +92,7 @@ def summarize_fault_coverage(
             tries=sum(tries_in_run[name] for name in names),
             total_tries=sum(stats.tries for stats in all_stats),
             failures=sum(stats.failures for stats in all_stats),
+            was_started=any(stats.attempts for stats in all_stats),
         )
         summaries.append(summary)
     ruled_out = []

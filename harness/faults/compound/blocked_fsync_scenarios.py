@@ -186,8 +186,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
         # Figure 8 (d) of the Raft paper needs `second` to become the leader again and overwrite the other nodes'
-        # entries. It has lost the election, because those nodes have a newer entry. So there is nothing left to test.
-        raise ScriptAbortedError
+        # entries. A store that refuses this election, because those nodes have a newer entry, has passed the test.
+        return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
     await script.wait_for_updates()

@@ -7,13 +7,14 @@ from functools import partial
 from splitbrain.harness.faults.compound.blocked_syncs import cut_power_during_sync
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS
-from splitbrain.harness.faults.compound.scenario_scripting_api import Script
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
 # The number of updates that a killed node should miss. If the store takes snapshots often, the node then needs a
 # snapshot to catch up.
 MISSED_UPDATES = 150
-# The longest time that the killed node stays down, as a multiple of the leader failover time.
+# The node may stay down for this many failovers, or else for these seconds: real stores often get a slow load.
 MAX_ABSENCE_FAILOVERS = 4
+MAX_REAL_ABSENCE_SECONDS = 6.0
 
 
 async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -> None:
@@ -47,7 +48,7 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
     await script.wait_for_updates()
 
 
-async def kill_node_again_after_catch_up(script: Script) -> None:
+async def kill_node_again_after_catch_up(script: Script, *, max_absence_seconds: float = 0.0) -> None:
     """Tests whether a node that has caught up from a snapshot has the right data, even after a crash.
 
     The node is killed, and stays down long enough that it should need a snapshot. It restarts, catches up, and is
@@ -59,17 +60,20 @@ async def kill_node_again_after_catch_up(script: Script) -> None:
     absence = script.kill(node)
     # Slow links keep some entries uncommitted at all times, which exposes snapshots that wrongly include such entries.
     slow_links = script.slow_down_links()
-    await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
+    timeout_seconds = max(max_absence_seconds, MAX_ABSENCE_FAILOVERS * script.failover_seconds)
+    is_far_behind = await script.wait_for_updates(MISSED_UPDATES, timeout_seconds)
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
     # Isolate just enough other nodes that no majority exists without the restarted node. The next commit then proves
     # that the restarted node has caught up.
     script.isolate(*script.largest_minority(leader, node))
-    await script.wait_for_updates()
+    has_caught_up = await script.wait_for_updates()
     script.undo(script.kill(node))
     await script.wait_until_serving([node])
     await script.promote(node)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    if not (is_far_behind and has_caught_up):
+        raise ScriptAbortedError  # The steps were still worth taking, but have probably tested no snapshot.
 
 
 MOVES = (
@@ -84,7 +88,8 @@ MOVES = (
     CompoundFault(
         name="relapse",
         summary="a node is killed again as soon as it has caught up, and is then made the leader",
-        run=kill_node_again_after_catch_up,
+        run=partial(kill_node_again_after_catch_up, max_absence_seconds=MAX_REAL_ABSENCE_SECONDS),
+        simulated_run=kill_node_again_after_catch_up,
         fault_types=frozenset({"partition", "delay", "kill"}),
         needs_leader=False,
     ),

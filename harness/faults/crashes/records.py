@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.disk.crash_point_coverage import NodePhase, parse_fault_kind_from_crash_method
+from splitbrain.harness.disk.crash_point_coverage import RESTART_PHASES, NodePhase, parse_fault_kind_from_crash_method
 from splitbrain.harness.disk.disk_fault_interface import PowerCutLosses
 from splitbrain.harness.faults.storage.records import parse_losses
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
@@ -93,7 +93,7 @@ PHASE_DESCRIPTIONS = {
     NodePhase.SERVING: "while it was serving",
     NodePhase.MAINTENANCE: "during maintenance",
     NodePhase.RESTART: "while it was restarting",
-    NodePhase.CATCH_UP: "while it was catching up",
+    NodePhase.CATCH_UP: "while it was starting or catching up",  # A store may listen before it has loaded its data.
     NodePhase.QUORUM: "while it was rejoining to complete a majority",
 }
 FIRST_START_ADVICE = (
@@ -124,7 +124,7 @@ def encode_crashes_as_fault_parameters(crashes: Sequence[Crash]) -> dict[str, An
 
 
 def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
-    """Returns a clause such as "n2 was killed before creating `snap/*.snap` while it was catching up".
+    """Returns a clause such as "n2 was killed before creating `snap/*.snap` while it was restarting".
 
     Returns None if the fault with these parameters has not crashed the node.
     """
@@ -143,13 +143,19 @@ def format_crash_label(parameters: Mapping[str, Any]) -> str | None:
     return ", then ".join(labels) or None
 
 
-def describe_crash_location(crash: Crash) -> str:
+def describe_crash_location(crash: Crash, *, is_starting: bool = False) -> str:
+    """The phase is only what the crash was aimed at. `is_starting` says that the node had not begun to serve."""
     call, _, path = crash.point.partition(" ")
     preposition = crash.method.rpartition(" ")[2]
     if preposition == "in":
         preposition = "when"
     file = "its data folder" if path == "." else f"`{path}`"
-    description = f"{preposition} {CALL_DESCRIPTIONS.get(call, call)} {file} {PHASE_DESCRIPTIONS[crash.phase]}"
+    moment = PHASE_DESCRIPTIONS[crash.phase]
+    if crash.phase in RESTART_PHASES and is_starting:
+        moment = PHASE_DESCRIPTIONS[NodePhase.RESTART]
+    elif crash.phase in RESTART_PHASES and crash.late:
+        moment = "some time after a restart"
+    description = f"{preposition} {CALL_DESCRIPTIONS.get(call, call)} {file} {moment}"
     if crash.action:
         description += f" (`{crash.action}`)"
     return description

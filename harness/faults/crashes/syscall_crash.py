@@ -360,15 +360,18 @@ class CrashSeries:
                 lost = self._drop_unsynced_writes()
         self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **msgspec.to_builtins(CrashEvidence(crash.point, lost)))
 
+    def _describe_location(self, crash: Crash) -> str:
+        return describe_crash_location(crash, is_starting=not self._victim.has_served)
+
     def _begin_trap_step(self, effect: Effect, predicate: str, crash: Crash) -> StepStart:
         node = self._victim.name
-        text = f"{node} {predicate} {describe_crash_location(crash)}"
+        text = f"{node} {predicate} {self._describe_location(crash)}"
         point = crash.point if self._kind in {"stall", "error"} else None  # Otherwise the kill that follows has it.
         return self._steps.begin(effect, [node], text, since_ns=self._untrapped_ns, crash_point=point)
 
     def _kill_trapped_victim(self, crash: Crash) -> None:
         script, victim = self._script, self._victim
-        mode, location = CRASH_METHODS[self._kind][crash.method], describe_crash_location(crash)
+        mode, location = CRASH_METHODS[self._kind][crash.method], self._describe_location(crash)
         if mode is TrapMode.AFTER:
             script.wait_until(
                 lambda: self._disks.trap_state(victim.name).has_stopped, SYSCALL_TIMEOUT_SECONDS, scaled=False

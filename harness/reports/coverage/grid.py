@@ -57,6 +57,7 @@ class Tile(msgspec.Struct, frozen=True):
     total_tries: int
     # How often this fault was tried in the run or campaign that is being reported. Earlier runs are not counted.
     recent_tries: int
+    is_unfinished: bool = False  # It is untried although it was started.
 
 
 class TileRow(msgspec.Struct, frozen=True):
@@ -218,7 +219,8 @@ def build_fault_coverage_grid(coverage: SearchCoverage, crash_points: Sequence[P
 
 
 def _build_kind_tile(kind: FaultKindSummary) -> Tile:
-    return Tile(kind.kind, _classify_tile(kind.total_tries, has_failed=kind.failures > 0), kind.total_tries, kind.tries)
+    state = _classify_tile(kind.total_tries, has_failed=kind.failures > 0)
+    return Tile(kind.kind, state, kind.total_tries, kind.tries, kind.was_started and state is TileState.UNTRIED)
 
 
 def _classify_tile(tries: int, *, has_failed: bool) -> TileState:

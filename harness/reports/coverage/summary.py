@@ -55,6 +55,7 @@ def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
     for label, names in (
         ("may have caused a violation", list_faults_preceding_violations(coverage)),
         ("never tried", _list_untried_names(coverage)),
+        ("started, but never completed", [tile.name for tile in coverage.kinds if tile.is_unfinished]),
         ("requests never served", coverage.untried_requests),
         ("ruled out", coverage.ruled_out),
         ("only if added to --faults", coverage.on_request),
@@ -119,10 +120,12 @@ def _list_untried_names(coverage: CoverageMap) -> list[str]:
     names = []
     if untried_points:
         names.append(format_count(untried_points, "crash point"))
-    names += [family.name for family in coverage.families if not family.tried_count]
-    partly_tried_families = [family for family in coverage.families if family.tried_count]
+    partly_tried_families = [
+        family for family in coverage.families if family.tried_count or any(tile.is_unfinished for tile in family.tiles)
+    ]
+    names += [family.name for family in coverage.families if family not in partly_tried_families]
     for family in sorted(partly_tried_families, key=lambda family: family.tried_count - len(family.tiles)):
-        kinds = [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED]
+        kinds = [tile.name for tile in family.tiles if tile.state is TileState.UNTRIED and not tile.is_unfinished]
         if len(kinds) > 1:
             names.append(f"{len(kinds)} kinds of {family.name}")
         else:

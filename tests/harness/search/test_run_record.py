@@ -8,7 +8,10 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.reports.coverage.grid import build_fault_coverage_grid
+from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
+from splitbrain.harness.search.fault_coverage import summarize_fault_coverage
+from splitbrain.harness.search.history import FaultKindStats, SearchHistory
 from splitbrain.harness.search.run_record import SuspectFault, summarize_faults_tried_in_run
 from splitbrain.harness.util.units import SECOND
 
@@ -116,3 +119,11 @@ def test_clock_fault_outside_chaos_counts_for_its_kind():
     log.fault_steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at))
     run = summarize_faults_tried_in_run(log, RunAnalysis(Outcome.PASS, [], {}, [], None), "", None)
     assert [attempt.kind for attempt in run.attempts] == ["clock:jump-one"]
+
+
+def test_move_that_was_started_is_not_listed_as_never_tried():
+    history = SearchHistory(kinds={"compound:figure-8": FaultKindStats(attempts=2)})
+    plan = Plan(faults=("compound:figure-8", "compound:relapse"))
+    coverage = summarize_fault_coverage(plan, history, record_sample_run(Outcome.PASS), {})
+    lines = summarize_faults_tried_so_far(build_fault_coverage_grid(coverage, []))
+    assert {"never tried: compound:relapse", "started, but never completed: compound:figure-8"} <= set(lines)

@@ -7,7 +7,7 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.compound import blocked_fsync_scenarios, real
+from splitbrain.harness.faults.compound import blocked_fsync_scenarios, real, restart_scenarios
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.scenario_scripting_api import NoLeaderError, Script, ScriptAbortedError
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
@@ -109,3 +109,19 @@ def test_figure_8_prepares_second_power_cut_and_aborts_if_wrong_node_wins(script
     with pytest.raises(ScriptAbortedError):
         blocked_fsync_scenarios.reenact_raft_figure_8(script).send(None)
     assert [call.args[0] for call in script.controls.prepare_power_cut.call_args_list] == [["n2", "n3"], ["n3"]]
+
+
+def test_figure_8_is_complete_if_the_store_refuses_the_last_election(script):
+    first = blocked_fsync_scenarios.SyncBlocker.return_value
+    blocked_fsync_scenarios.release_syncs_one_by_one_until_elected.side_effect = [AsyncMock(node="n2"), first]
+    script.wait_for_leader.return_value = "n3"
+    with pytest.raises(StopIteration):
+        blocked_fsync_scenarios.reenact_raft_figure_8(script).send(None)
+
+
+@pytest.mark.parametrize("has_missed_enough, ending", [(True, StopIteration), (False, ScriptAbortedError)])
+def test_relapse_is_complete_only_if_the_node_was_far_behind(script, has_missed_enough, ending):
+    script.wait_for_updates.side_effect = [has_missed_enough, True, True]
+    with pytest.raises(ending):
+        restart_scenarios.kill_node_again_after_catch_up(script).send(None)
+    script.promote.assert_called_once()

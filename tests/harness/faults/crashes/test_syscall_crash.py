@@ -21,7 +21,7 @@ from splitbrain.harness.faults.crashes import crash
 from splitbrain.harness.faults.crashes.phases import CrashScript
 from splitbrain.harness.faults.process.restart import RESTART
 from splitbrain.harness.faults.step import Effect
-from splitbrain.harness.nodes.cluster_node import NodeProgram
+from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 from splitbrain.harness.nodes.output import STDERR, NodeOutput
 from splitbrain.harness.util.errors import HostError
 
@@ -205,3 +205,16 @@ def test_maintenance_and_io_error_are_steps_before_the_power_cut(fake_nodes, moc
     run_crash(fake_nodes, "error", phase="maintenance", method="error in", point=SYNC_POINT)
     effects = [step.effect for step in fake_nodes.steps]
     assert set(effects[: effects.index(Effect.POWER_CUT)]) == {Effect.ADMIN, Effect.DISK_ERROR}
+
+
+def test_node_that_has_not_started_is_not_said_to_be_catching_up(fake_nodes, mock_disks, monkeypatch):
+    def stop_before_listening(_node):
+        monkeypatch.setattr(ClusterNode, "has_served", mock_disks.close_trap.call_count > 1)
+        return SYNC_POINT
+
+    fire_traps(mock_disks)
+    mock_disks.close_trap.side_effect = stop_before_listening
+    monkeypatch.setattr(crash, "list_node_states_to_crash_in", lambda *_, **__: [NodePhase.CATCH_UP])
+    run_crash(fake_nodes, "kill", phase="catch-up", method="kill before", point=SYNC_POINT)
+    texts = [each.evidence["text"] for each in fake_nodes.recorded.phases if "crash_point" in each.evidence]
+    assert texts == ["n2 was killed before syncing `log` while it was restarting"]
