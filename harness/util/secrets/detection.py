@@ -6,6 +6,7 @@ A mistake in one direction publishes a password, and in the other it only hides 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 
 # The patterns for names apply to snake case, to which `rootPassword` and `ROOT-PASSWORD` are converted.
 PASSWORD_NAME = re.compile(r"(password|passwd|pass_?(phrase|code)|secret|requirepass|masterauth|pwd|(^|_)pw)s?_?\d*$")
@@ -29,13 +30,28 @@ MODE_VALUE = re.compile(
 WEAK_SECRET = re.compile(r".{,5}|[A-Za-z]{,11}|\d{,11}")  # also occurs by chance, such as `postgres` or `1234`
 LOGIN_NAME = re.compile(r"(^|_)(user(_?name|_?info)?|login|account)$")
 LOGIN_VALUE = re.compile(r"(?!\d+:)[\w.@-]*:(?!//)(.+)")  # user:password, but not uid:gid
+USER_AND_GROUP = re.compile(r"([\w-]+):(\1|0|\d000|nogroup|nobody|root|staff|users|wheel|daemon)")
 UNNAMED_SECRETS = (
     # A URL. Users often leave `@` and `/` in a password unescaped, but `host:80/a@b` has none.
     re.compile(r"://[^\s:/\[]*:(?!\d+[/,?])((?:(?!://|[?&]\w+=)\S)+)@"),
-    re.compile(r"\b(?:redis|valkey)s?://([^\s:/]+)@"),  # redis-cli takes a lone name for the password.
+    # A password may begin like a port and a path. Then what precedes it is no host's address, and what follows is one.
+    re.compile(r"://(?!localhost:)[\w-]*:(\d+[/,?](?:(?!://|(?<=[?&])\w+=)\S){6,})@[\w\[]"),
+    re.compile(r"\b(?:rediss?|valkeys?|nats|nats-route|tls)://([^\s:/,]+)@"),  # There, a lone name is the secret.
+    re.compile(r"\b(?:http|ws)s?://((?=[^@]*\d)[^\s:/,?@]{10,})@"),  # It may be a token here too.
     re.compile(r"^[^\s:/]*:(?!(?:\w+:)*//|\d+[,;/])(\S+)@(?!sha\d+:)[\w/\[]"),  # user:password@host
     re.compile(r"(?:\bBearer|(?i:authorization\W+(?:basic|bearer|token))|^Basic) +([^\s\"',]+)"),
 )
+# `-pSECRET` and `-a SECRET` of database clients, and `-u user:SECRET`. Other programs use these letters otherwise.
+SHORT_OPTION = re.compile(r"""(?<!\S)-(?P<letter>[pau])(?P<gap>\ *)(?:'([^']*)'|"([^"]*)"|([^\s=-]\S*))""")
+# Ports, addresses, host names, paths, URLs, placeholders and assignments.
+ORDINARY_ARGUMENT = re.compile(
+    r"\d{1,5}|[\d.]+[.:,-][\d.:,-]+(/\w+)?|\[?[\da-f]*:[\da-f]*:[\da-f:.]*(\]:\d+)?|([\w.-]*:\d+,?)+"
+    r"|localhost|[a-z\d_-]+(\.[a-z\d-]+)*\.[a-z]+|[.~]*/.*|\w+://.*|\$?\{.*|[a-z._-]+=.+"
+)
+PLAIN_WORDS = re.compile(
+    r"[a-z]+([._-]?[A-Z][a-z]{2,}|[._-][a-z]+)*(-?\d)?(=.*)?"
+)  # such as the rest of `-peer-port`, or `-a always`
+PASSWORD_CLIENT = re.compile(r"(mysql\w*|mariadb|mongosh|(redis|valkey)[_-]cli)[ _]|(?<!\S)-u(\s|root|admin)")
 # A part of a DSN, query, command line or configuration. The value is in a lookahead, as it may hold further parts.
 NAMED_PART = re.compile(
     r"""(?:(?P<query>[?&])|(?P<list>;\ *)|(?P<option>(?<!\S)--?)|(?<![\w.-]))(?P<name>\w[\w.-]*)
@@ -51,12 +67,14 @@ def find_secrets(name: str, value: str) -> list[tuple[int, int]]:
     if _is_secret(name, value):
         return [(0, len(value))]
     candidates = [match.span(1) for pattern in UNNAMED_SECRETS for match in pattern.finditer(value)]
-    if LOGIN_NAME.search(convert_to_snake_case(name)) and (login := LOGIN_VALUE.fullmatch(value)):
-        candidates.append(login.span(1))
+    candidates += _find_login_password(name, value, 0, len(value))
+    candidates += _find_in_short_options(name, value)
     for match in NAMED_PART.finditer(value):
         group = next(group for group in ("single", "double", "bare") if match[group] is not None)
         if _is_secret(match["name"], match[group]):
             candidates.append(match.span(group))
+        elif not USER_AND_GROUP.fullmatch(match[group]):
+            candidates += _find_login_password(match["name"], value, *match.span(group))
     spans: list[tuple[int, int]] = []
     for start, end in sorted(candidates):
         if spans and start < spans[-1][1]:
@@ -68,6 +86,24 @@ def find_secrets(name: str, value: str) -> list[tuple[int, int]]:
 
 def convert_to_snake_case(name: str) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])|[^A-Za-z0-9]+", "_", name.strip()).lower()
+
+
+def _find_login_password(name: str, text: str, start: int, end: int) -> Iterator[tuple[int, int]]:
+    if LOGIN_NAME.search(convert_to_snake_case(name)) and (login := LOGIN_VALUE.fullmatch(text, start, end)):
+        yield login.span(1)
+
+
+def _find_in_short_options(name: str, value: str) -> Iterator[tuple[int, int]]:
+    is_client = PASSWORD_CLIENT.search(f"{name} {value}")
+    for match in SHORT_OPTION.finditer(value):
+        start, end = match.span(match.lastindex or 0)
+        argument = value[start:end]
+        if any(harmless.fullmatch(argument) for harmless in (ORDINARY_ARGUMENT, SWITCH_VALUE, USER_AND_GROUP)):
+            continue
+        if match["letter"] == "u":
+            yield from _find_login_password("user", value, start, end)
+        elif (match["gap"] or match["letter"] == "p") and (is_client or not PLAIN_WORDS.fullmatch(argument)):
+            yield start, end
 
 
 def _is_secret(name: str, value: str) -> bool:

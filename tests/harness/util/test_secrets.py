@@ -138,3 +138,31 @@ def test_a_signature_keeps_words_but_no_passwords():
 def test_a_secret_with_punctuation_is_masked_in_a_run_name():
     hide_secrets("password", "made@up!")
     assert "made" not in mask_secrets_in_run_names("20260101T000000.000Z-local-a-password-made-up--1")
+
+
+@pytest.mark.parametrize(
+    "template, secret",
+    [
+        *((each, "Zq7xK2mP9w") for each in ("nats://%@a:4222,nats://b", "https://%@db.invalid", "-uroot -p% -P3306")),
+        *((each, "Zq7xK2mP9w") for each in ("--user root:% get", "--user=root:%", "-u root:%", "-p 6379 -a %", "-p %")),
+        ("postgres://user:%@db.invalid", "12/Zq7xK2mP9w"),
+        ("-a '%' ping", "two words"),
+        ("redis-cli -a %", "letmein"),
+    ],
+)
+def test_secret_in_a_url_or_a_clients_option_is_replaced(template, secret):
+    test_exactly_the_secret_is_replaced(f"args={template}", secret)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        *("-p6379", "-p 8080:80/tcp", "-a 10.0.0.1", "-a ::1", "-a db.invalid", "-a n1:80,n2:80", "-a node1", "-a -v"),
+        *("--user 1000:1000", "-u 1000:1000", "--user root", "-u redis://db:6379", "-p /run/db.pid", "-a always"),
+        *("-port 80 -peer-urls=x -pprof -peerPort 1 -addr :80", "-agentlib:jdwp", "redis-cli -p 6379", "-p=80"),
+        *("--user redis:redis", "-u nobody:nogroup"),
+        *("postgres://app@db", "http://db.invalid:80/images/store@v2", "http://db:80/?owner=someone@db.invalid"),
+    ],
+)
+def test_ordinary_option_is_kept(value):
+    assert hide_secrets("args", value) == value
