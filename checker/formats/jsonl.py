@@ -28,6 +28,7 @@ from .writer_helpers import convert_micro_op_names_for_output, iter_events, requ
 _HIGH_PRECISION_NUMBER = re.compile(r"[1-9]\d{8,}\.\d{7}")
 """Matches a number that has more significant digits than a float can store."""
 _OBJECT_START = re.compile(r"\s*\{")
+_TRAILING_COMMA = re.compile(r",\s*(?:[]}]|$)")
 _SEPARATOR = re.compile(r"[\s,]*")
 _EVENT_DECODERS = msgspec.json.Decoder(FastEvent), msgspec.json.Decoder(FastRunEvent)
 _MAP_DECODER = msgspec.json.Decoder(dict[str, Any])
@@ -56,8 +57,19 @@ def read_events(text: str) -> NumberedEvents:
                 _restore_precise_times(json.loads(line, parse_constant=convert_nan_or_infinity_to_string), line),
             )
         except ValueError as error:
-            message = f"expected one JSON object per line, this is {line[:40]!r} ({error})"
+            message = f"expected one JSON object per line, this is {line[:40]!r} ({_describe_error(error)})"
             raise make_malformed_line_error(message, number, is_last=is_last) from None
+
+
+def _describe_error(error: ValueError) -> str:
+    """The decoder sees a single line, so its own message would always name line 1."""
+    if not isinstance(error, json.JSONDecodeError):
+        return str(error)
+    # Depending on its version, Python points at the comma or at the bracket.
+    comma = error.doc.rfind(",", 0, error.pos + 1)
+    if (match := _TRAILING_COMMA.match(error.doc, comma)) and error.pos < match.end():
+        return f"a stray comma in column {comma + 1}"
+    return f"{error.msg}: column {error.colno}"
 
 
 def _restore_precise_times(event: Any, text: str) -> Any:

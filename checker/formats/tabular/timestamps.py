@@ -339,6 +339,7 @@ class EventTimes:
                 raw_time = _event_time(event)
                 if raw_time is not None:
                     raw_times.append(raw_time)
+        with suppress(HistoryError, ValueError):
             for raw_time in raw_times:
                 timestamps.append(parse_timestamp(raw_time))
         self.all_integers = all(type(raw_time) is int for raw_time in raw_times)
