@@ -121,7 +121,7 @@ def explain_mismatch(mismatch: Mismatch, round_: RoundAccesses) -> Evidence:
         phrases.append("was missing")
         deletes = [other for other in round_.current if other.sets & key.missing and _may_precede(other, access)]
         rows += [delete.call.row for delete in deletes[-1:]]
-    claim = f"key {quote(key.name)} {' or '.join(phrases)} {moment}"
+    claim = f"key {quote(key.name)} {' or '.join(phrases) or 'had no state that fits'} {moment}"
     if witness is None:
         return Evidence(f"{_PREMISE}, {claim}.", rows)
     text = f"{_PREMISE}, including that to a later {witness.call.f}, {claim}."

@@ -50,6 +50,7 @@ class _Race:
     """Lets two exact searches take turns. Only the steps of `OrderSearch` count.
 
     That one is faster for most rounds. But after a wrong choice for one key, it retries all orders of the other keys.
+    Both are slow to refute a round with many unknown outcomes, so a lenient search takes turns too.
     """
 
     def __init__(self, accesses: Sequence[Access], initial: int, *, by_revision: bool) -> None:
@@ -58,6 +59,12 @@ class _Race:
         self._by_revision = by_revision
         self._order_search = OrderSearch(accesses, initial, by_revision=by_revision)
         self.is_plain = self._order_search.is_plain
+
+    @cached_property
+    def _lenient_search(self) -> OrderSearch | None:
+        if self._by_revision or all(access.returned != NEVER for access in self._accesses):
+            return None
+        return OrderSearch(self._accesses, self._initial, repeats_unknown=True)
 
     @cached_property
     def _quota_search(self) -> QuotaSearch | None:
@@ -74,6 +81,12 @@ class _Race:
             verdict = self._order_search.run(turn)
             if verdict == UNKNOWN and self._quota_search:
                 verdict = self._quota_search.run(turn)
+            if verdict == UNKNOWN and self._lenient_search:
+                lenient_verdict = self._lenient_search.run(turn)
+                if lenient_verdict == INVALID:
+                    return INVALID
+                if lenient_verdict == VALID:
+                    self._lenient_search = None
         return verdict
 
 

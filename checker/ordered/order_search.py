@@ -27,7 +27,13 @@ _INITIAL_CLOCK = -2
 
 
 class OrderSearch:
-    def __init__(self, accesses: Sequence[Access], initial: int, *, by_revision: bool = False) -> None:
+    def __init__(
+        self, accesses: Sequence[Access], initial: int, *, by_revision: bool = False, repeats_unknown: bool = False
+    ) -> None:
+        """With `repeats_unknown`, an update with an unknown outcome may happen any number of times.
+
+        That allows more orders, so only INVALID is exact. But it saves trying each subset of those updates.
+        """
         self._accesses = sorted(accesses, key=attrgetter("returned"))
         self._concurrent, self._readers = _index_accesses(self._accesses)
         self._schedule = _Schedule(self._accesses) if by_revision else None
@@ -48,6 +54,7 @@ class OrderSearch:
             elif access.clears and not access.is_atomic:
                 self._parts[access.call.row] |= 1 << index
                 skippable |= access.is_optional << index
+        self._repeatable = self._unknown if repeats_unknown else 0
         has_alternatives = any(mask.bit_count() > 1 for mask in self._alternatives.values())
         self.is_plain = not (by_revision or has_alternatives or skippable or self._overtakable or self._quotas)
         """Whether the question is just whether the accesses are linearizable."""
@@ -174,7 +181,7 @@ class OrderSearch:
             access, bit = self._accesses[index], 1 << index
             rest, replaced = todo ^ bit, state & access.clears & ~access.sets
             if access.returned == NEVER:
-                rest &= ~self._alternatives[access.call.row]
+                rest = rest & ~self._alternatives[access.call.row] | todo & self._repeatable
             later = self._schedule.advance(clock, access, rest, replaced) if self._schedule else clock
             if later is None or self._is_needed(replaced, rest):
                 continue

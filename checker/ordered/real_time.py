@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from ..budget import BudgetMeter
 from ..explain import rules
 from ..history_columns import NEVER
-from ..verdict import INVALID, UNKNOWN
+from ..verdict import INVALID, UNKNOWN, VALID
 from .access import Access, restrict_to_key
 from .accesses import RoundAccesses
 from .anomalies import NOT_ATOMIC, Anomalies, Evidence
@@ -131,7 +131,18 @@ class RealTimeCheck:
             return None
         ranks = {GET: 0, self._choose_suspect_kind(accesses, initial): 2}
         strict = sorted(accesses, key=lambda access: (ranks.get(_name_kind(access), 1), access.returned))
-        lenient = [access.drop_requirements() for access in strict]
+        culprit, others = self._bisect_requirements(strict, [access.drop_requirements() for access in strict], initial)
+        if culprit.returned == NEVER:
+            rest = [*others, culprit.drop_requirements()]
+            if check_accesses(rest, initial, self._meter, by_revision=self._by_revision) != VALID:
+                # Dropping the conditions of unknown outcomes has only made the search too hard, so keep them.
+                strict.sort(key=lambda access: access.returned != NEVER)
+                return self._bisect_requirements(strict, list(map(_excuse_response, strict)), initial)
+        return culprit, others
+
+    def _bisect_requirements(
+        self, strict: list[Access], lenient: list[Access], initial: int
+    ) -> tuple[Access, list[Access]]:
         index = bisect_left(
             range(1, len(strict)), True, key=lambda count: self._is_invalid(strict[:count] + lenient[count:], initial)
         )

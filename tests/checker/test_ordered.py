@@ -9,6 +9,7 @@ from splitbrain.checker import History, HistoryError, check, make_model
 from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.ordered import linearization
 from splitbrain.checker.ordered.model import Ordered
+from splitbrain.checker.ordered.order_search import OrderSearch
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from tests.support.checker import ordered_stores as stores
 from tests.support.checker.ordered_operations import build_history, get, list_signatures, put
@@ -192,3 +193,36 @@ def test_unsorted_listing_has_one_signature_whatever_selects_its_keys():
     response = {"entries": [["c", 2, None], ["b", 1, None]]}
     scans = (4, 5, "scan", {"after": "a"}, response), (6, 7, "scan", {"limit": 5}, response)
     assert list_signatures(build_history(put(0, "b", 1), put(2, "c", 2), *scans)) == {"keys-unsorted/scan"}
+
+
+@pytest.mark.parametrize("has_lenient_search", [True, False])
+def test_wrong_get_is_blamed_after_many_timeouts(monkeypatch, has_lenient_search):
+    monkeypatch.setattr(linearization, "MAX_SEARCH_STEPS", 1)
+    if not has_lenient_search:
+        monkeypatch.setattr(linearization._Race, "_lenient_search", None)
+    calls = [("put", {"key": "a", "value": 0}, {})]
+    for number in range(1, 20):
+        # Without the lenient search, only the guards keep the round easy.
+        guard = {"key": "b" if has_lenient_search else "a", "exists": False}
+        then, otherwise = ([{"f": "put", "key": "a", "value": value}] for value in (number, -number))
+        otherwise = otherwise if has_lenient_search or number == 1 else []
+        calls.append(("transaction", {"guards": [guard], "then": then, "else": otherwise}, None))
+    calls.append(("get", {"key": "a"}, {"entries": []}))
+    events = [
+        {"process": process, "type": type_, "f": f, "key": "r/", "value": value}
+        for process, (f, request, response) in enumerate(calls)
+        for type_, value in (("invoke", request), ("info" if response is None else "ok", response))
+    ]
+    verdict = check(History.from_events(events), Ordered())
+    assert (verdict.verdict, verdict.rule, verdict.first_impossible["f"]) == ("invalid", "stale-or-lost", "get")
+
+
+@pytest.mark.parametrize("guarantees", [ATOMIC, BY_KEY])
+def test_lenient_search_refutes_no_correct_round(monkeypatch, guarantees):
+    def run_lenient_search(race, steps):
+        return OrderSearch(race._accesses, race._initial, repeats_unknown=True).run(steps)
+
+    monkeypatch.setattr(linearization._Race, "run", run_lenient_search)
+    for seed in seeds(30):
+        history = simulate(stores.MemoryStore, guarantees, seed, 400, timeout_probability=0.3)
+        assert check(history, Ordered()).verdict != "invalid"
