@@ -32,6 +32,7 @@ from .models.revisions.versioned import Versioned
 from .models.unknown_initial_value import UnknownInitModel
 from .questions import Answer, format_field_options, make_failure_answers, make_field_answer, make_model_answer
 from .regular.model import ReadAfterWrite
+from .regular.siblings import may_return_siblings
 from .untested_history import downgrade_if_untested
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
 from .wrapped_values import is_version_name, suggest_entry_roles
@@ -240,7 +241,18 @@ def compare_with_other_models(
                 f"model {name}, and nothing in it shows which one is meant: choose with --model"
                 f"{_format_explanation_suffix(invalid, f'For {invalid.model}')}"
             ).with_answers(make_model_answer(verdict.model), make_model_answer(name))
+    _reject_if_reads_may_be_siblings(history, verdict)
     return verdict
+
+
+def _reject_if_reads_may_be_siblings(history: History, verdict: Verdict) -> None:
+    """Raises `ModelError` if a guessed model may have mistaken lists of concurrent values for something else."""
+    if verdict.verdict == INVALID and may_return_siblings(split_keys_from_values(history)):
+        raise ModelError(
+            f"the history is invalid for model {verdict.model}, but its reads may be lists of concurrent values "
+            "(siblings). No built-in model checks those, but no read returned a value that had been replaced. If they "
+            f"are no siblings, choose with --model{_format_explanation_suffix(verdict, f'For {verdict.model}')}"
+        ).with_answers(make_model_answer(verdict.model))
 
 
 def reject_if_counter_results_are_ambiguous(

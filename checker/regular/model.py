@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Sequence
+from copy import copy
 from typing import Any
+
+from msgspec.structs import replace
 
 from ..budget import Budget, BudgetMeter
 from ..explain import rules
@@ -12,15 +15,16 @@ from ..fate.trace import Response, get_end
 from ..history import OK, History, Op, freeze
 from ..models.base import Model
 from ..models.registers import Register
-from ..models.results.inference import list_result_interpretations
+from ..models.results.inference import get_possible_return_value_meanings, list_result_interpretations
 from ..models.results.interpretation import Interpretation, summarize_unchecked_results
+from ..models.results.meanings import Meaning, ReplacedValue
 from ..models.results.model import ResultCheckingModel
 from ..models.sets import ElementSet, GrowOnlySet
 from ..models.string_key_value import KeyValueStrings
 from ..subhistories import split_into_independent_objects
 from ..verdict import INVALID, VALID, Verdict
 from .freshness import READ_AFTER_WRITE
-from .traces import RegularRegisterTrace, RegularSetTrace, RegularTrace, Write, WrongRead
+from .traces import OPTIONAL_UPDATES, RegularRegisterTrace, RegularSetTrace, RegularTrace, Write, WrongRead
 from .wording import explain_element_read, explain_register_read
 
 DATA_MODELS = (Register, KeyValueStrings, ElementSet, GrowOnlySet)
@@ -63,13 +67,33 @@ class ReadAfterWrite(Model):
         return remarks
 
     def list_interpretations(self, recorded: History, history: History) -> list[Interpretation]:
+        """A 0 may be a return code, or say that nothing changed. The latter excuses reads, so it is only a fallback."""
+        interpretations = self._interpret_results(recorded, history, self.model)
+        undeclared = get_possible_return_value_meanings(self.model).keys() - self.model.meanings.keys()
+        coded = [f for f in sorted(OPTIONAL_UPDATES & undeclared) if _may_return_codes(history, f)]
+        if not coded or history.workloads():
+            return interpretations
+        strict = copy(self.model)
+        strict.meanings = {**strict.meanings, **dict.fromkeys(coded, Meaning.name)}
+        fallbacks = [
+            option._replace(is_fallback=True)
+            for option in interpretations
+            if any(choice.subject in coded and choice.meaning != Meaning.name for choice in option.choices)
+        ]
+        return [*self._interpret_results(recorded, history, strict), *fallbacks]
+
+    def _interpret_results(self, recorded: History, history: History, model: Model) -> list[Interpretation]:
         """The result of an update still tells whether it took effect, but not what it found."""
         interpretations = []
-        for option in list_result_interpretations(recorded, history, self.model):
+        for option in list_result_interpretations(recorded, history, model):
             ignored = list(option.ignored)
             if isinstance(option.model, ResultCheckingModel):
                 ignored += summarize_unchecked_results("updates", filter(option.model.checks_result, option.history))
             plain = (option.relaxed or option).history
+            flagless = {f for f, meaning in model.meanings.items() if meaning == Meaning.name}
+            flagless |= {choice.subject for choice in option.choices if choice.meaning == ReplacedValue.name}
+            if flagless & OPTIONAL_UPDATES:
+                plain = History(replace(op, result=None) if op.f in flagless else op for op in plain)
             interpretations.append(option._replace(history=plain, model=self, ignored=ignored, relaxed=None))
         return interpretations
 
@@ -117,6 +141,12 @@ class ReadAfterWrite(Model):
 
     def _freeze(self, value: Any) -> Hashable:
         return "" if value is None and isinstance(self.model, KeyValueStrings) else freeze(value)
+
+
+def _may_return_codes(history: History, f: str) -> bool:
+    """Unlike a count or a flag, a return code is 0 for success and negative otherwise."""
+    results = [op.result for op in history if op.f == f and op.type == OK and op.result is not None]
+    return 0 in results and all(type(result) is int and result <= 0 for result in results)
 
 
 def _rank(trace: RegularTrace, wrong: WrongRead) -> tuple[int, int, int]:

@@ -18,6 +18,7 @@ from ..history import FAIL, OK, Op
 from ..models.sets import get_elements_returned_by_read
 from .freshness import AcknowledgedWrites
 
+OPTIONAL_UPDATES = frozenset({"add", "remove", "delete"})  # They may find nothing to do.
 _MAX_MISSES_PER_READ = 32  # the oldest ones, of which a lost element soon becomes one
 _BEFORE_HISTORY = -1
 
@@ -31,7 +32,7 @@ class Write(NamedTuple):
         """An add or a delete that reports no change may have written nothing."""
         op = self.op
         reports_no_change = op.result is False or (op.result == 0 and op.value != 0)
-        return op.type == OK and not (op.f in {"add", "remove", "delete"} and reports_no_change)
+        return op.type == OK and not (op.f in OPTIONAL_UPDATES and reports_no_change)
 
 
 class WrongRead(NamedTuple):

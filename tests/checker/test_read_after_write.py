@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections import Counter
 from collections.abc import Sequence
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -12,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.checker import History, HistoryError, ModelError, Op, Verdict, check, make_model, rules
+from splitbrain.checker.file_check import check_file
 from splitbrain.checker.models.base import Start
 from tests.support.sampling import seeds
 
@@ -146,3 +149,41 @@ def test_refuses_what_it_does_not_define() -> None:
         judge("register", WRITES, Start.UNKNOWN)
     with pytest.raises(ModelError, match="no option 'consistency'"):
         judge("counter", [])
+
+
+@pytest.mark.parametrize(
+    "model, operations",
+    [
+        ("register", [*WRITES, make_op("delete", None, 4, 5, result=0), make_op("read", 2, 6, 7)]),
+        ("grow-only-set", [make_op("add", 1, 0, 1, result=0), make_op("read", [], 2, 3)]),
+    ],
+)
+def test_zero_that_may_be_a_return_code_excuses_no_read(model: str, operations: list[Op]) -> None:
+    with pytest.raises(ModelError) as question:
+        judge(model, operations)
+    meanings = [answer.arguments[1] for answer in question.value.answers]
+    models = [make_model(model, consistency="read-after-write", meaning=meaning) for meaning in meanings]
+    assert [check(History(operations), each).verdict for each in models] == ["invalid", "valid"]
+
+
+@pytest.mark.parametrize("options", [{}, {"consistency": "read-after-write"}])
+def test_siblings_are_not_blamed(tmp_path: Path, options: dict[str, str]) -> None:
+    def check_last_read(result: list[int]) -> Verdict:
+        calls = [("write", 1, 0, 2), ("write", 2, 1, 3), ("read", [1, 2], 4, 5)]
+        calls += [("write", 3, 6, 7), ("read", result, 8, 9)]
+        events = {}
+        for f, value, start, end in calls:
+            events[start] = {
+                "process": start,
+                "type": "invoke",
+                "f": f,
+                "key": "a",
+                "value": None if f == "read" else value,
+            }
+            events[end] = {**events[start], "type": "ok", "value": value}
+        (tmp_path / "history.json").write_text(json.dumps([events[index] for index in sorted(events)]))
+        return check_file(tmp_path / "history.json", options=options)
+
+    with pytest.raises(ModelError, match="concurrent values"):
+        check_last_read([3])
+    assert check_last_read([1, 3]).verdict == "invalid"
