@@ -1,10 +1,12 @@
 """Selects the lines of the nodes' logs that are most likely to explain a violation.
 
-The rule: take the lines of the story's window, first those that name the violation's subject, then unusual ones, then
+The rule: take the lines of the story's window, first those that name the violation's subject, then rare ones, then
 routine ones. A line that names the written value or a detail of the node's error also counts if it is older.
 
 Splitbrain does not know a store's log format. So it goes by a line's template, which is the line without its numbers.
-A template is unusual if the nodes hardly log it outside the window. nodes/log_times.py records the lines' times.
+A template is *rare* if the node logs it only a few times in the run, and *unusual* if it also has not done so before
+the window. Any fault causes elections and broken connections, in many variations, so those lines are never rare.
+nodes/log_times.py records the lines' times.
 """
 
 from __future__ import annotations
@@ -47,18 +49,24 @@ LOG_TAIL_LINES = 15
 
 MAX_QUOTES = 3
 TEMPLATE_WORDS = 12
-MAX_ERRORS_ELSEWHERE = 2  # An error is still unusual if it occurs this often outside the window.
+MAX_EARLIER_ERRORS = 2  # An error is still unusual if it occurs this often before the window.
 MAX_RARE_LINES = 8
 
 ERROR_KEYWORDS = re.compile(
-    r"warn|error|fail|fatal|panic|exception|refus|reject|denied|lost|time.?out|timed out|conflict|abort|discard"
+    r"warn|error|fail(?!over)|fatal|panic|exception|refus|reject|denied|lost|time.?out|timed out|conflict|abort|discard"
     r"|truncat|corrupt|disconnect|unreach|stale|down\b",
     re.IGNORECASE,
 )
-ROUTINE_KEYWORDS = re.compile(r"election|candidate|vote|heartbeat|connect|contact|\bpeer\b|\bEOF\b", re.IGNORECASE)
-STATE_KEYWORDS = re.compile(
-    r"step\w* down|\b(bec[ao]m\w+|enter\w*|now|elected) (a |the )?(leader|primary|master)|restor|recover|replay",
+ROUTINE_KEYWORDS = re.compile(
+    r"election|candidate|follower|campaign|\b(at|higher|lower) term\b|vote|heartbeat|connect|contact|\bpeer\b|\bEOF\b",
     re.IGNORECASE,
+)
+STATE_KEYWORDS = re.compile(
+    r"step\w* down|\b(bec[ao]m\w+|enter\w*|now|elected) (a |the )?(leader|primary|master)",
+    re.IGNORECASE,
+)
+RECOVERY_KEYWORDS = re.compile(
+    r"restor|recover|replay|install|repair|truncat|conflict|resync|roll\w* ?back", re.IGNORECASE
 )
 # Matches a log line that starts a new message: it contains a word and is not indented. An indented line, as in a stack
 # trace, only continues the previous message.
@@ -72,11 +80,13 @@ HIDDEN_JSON_LOG_FIELDS = frozenset({"ts", "time", "timestamp", "caller", "logger
 
 class Relevance(IntEnum):
     ROUTINE = 0
-    CHANGE_OF_STATE = 1  # routine too, but it says what the node took itself for, or what it started from
-    UNUSUAL = 2
-    UNUSUAL_ERROR = 3
-    NAMES_KEY = 4
-    NAMES_DETAIL = 5  # the written value with its key, or a rare file name or number of the node's error
+    CHANGE_OF_STATE = 1  # routine too, but it says what the node took itself for
+    RARE = 2
+    RECOVERY = 3  # Rare or not, it says where the node's data came from.
+    UNUSUAL = 4
+    UNUSUAL_ERROR = 5
+    NAMES_KEY = 6
+    NAMES_DETAIL = 7  # the written value with its key, or a rare file name or number of the node's error
 
 
 class LogQuery(msgspec.Struct, frozen=True):
@@ -100,7 +110,7 @@ class LogLine(msgspec.Struct, frozen=True):
     file: str
     text: str
     relevance: Relevance = Relevance.ROUTINE
-    occurrences: int = 1  # of its template, in the whole run
+    occurrences: int = 1  # of its template, at all nodes in the whole run
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -145,9 +155,10 @@ def _pick_best(lines: Iterable[LogLine], count: int) -> list[LogLine]:
 def _rate_lines(lines: Sequence[LogLine], query: LogQuery, values: Collection[_WrittenValue]) -> Iterator[LogLine]:
     """Yields the lines that count, with their relevance."""
     templated = [(line, _make_template(line.text)) for line in lines]
-    counts = Counter(template for _, template in templated)
-    outside = Counter(template for line, template in templated if not query.contains_time(line.at_ns))
-    common = {template for line, template in templated if line.at_ns < 0 or counts[template] > MAX_RARE_LINES}
+    totals = Counter(template for _, template in templated)
+    counts = Counter((line.node, template) for line, template in templated)
+    earlier = Counter((line.node, template) for line, template in templated if line.at_ns < query.start_ns)
+    of_first_start = {template for line, template in templated if line.at_ns < 0}
     in_time = [line for line in lines if 0 <= line.at_ns <= query.end_ns + LOG_DELAY_NS]
     detailed = {*_find_lines_about_values(in_time, values), *_find_lines_about_error(in_time, query)}
     keys = [key for key in query.keys if DISTINCTIVE_KEY.match(key)]
@@ -158,18 +169,25 @@ def _rate_lines(lines: Sequence[LogLine], query: LogQuery, values: Collection[_W
             continue
         elif any(_find_word(line.text, key) for key in keys):
             relevance = Relevance.NAMES_KEY
-        elif template in common or _is_routine(line.text, outside[template]):
-            relevance = Relevance.CHANGE_OF_STATE if STATE_KEYWORDS.search(line.text) else Relevance.ROUTINE
         else:
-            relevance = Relevance.UNUSUAL_ERROR if ERROR_KEYWORDS.search(line.text) else Relevance.UNUSUAL
-        yield replace(line, relevance=relevance, occurrences=counts[template])
+            is_rare = template not in of_first_start and counts[line.node, template] <= MAX_RARE_LINES
+            relevance = _rate_by_rarity(line.text, earlier[line.node, template], is_rare=is_rare)
+        yield replace(line, relevance=relevance, occurrences=totals[template])
 
 
-def _is_routine(text: str, count_elsewhere: int) -> bool:
-    if NETWORK_ERROR.search(text) or ROUTINE_KEYWORDS.search(text):
-        return True  # Any fault causes elections and broken connections, in many variations.
-    is_bare_data = " " not in text
-    return is_bare_data or count_elsewhere > (MAX_ERRORS_ELSEWHERE if ERROR_KEYWORDS.search(text) else 0)
+def _rate_by_rarity(text: str, earlier_count: int, *, is_rare: bool) -> Relevance:
+    is_noise = " " not in text or NETWORK_ERROR.search(text)
+    if RECOVERY_KEYWORDS.search(text) and not is_noise:
+        relevance = Relevance.RECOVERY
+    elif STATE_KEYWORDS.search(text):
+        return Relevance.CHANGE_OF_STATE
+    elif is_noise or not is_rare or ROUTINE_KEYWORDS.search(text):
+        return Relevance.ROUTINE
+    else:
+        relevance = Relevance.RARE
+    if is_rare and earlier_count <= MAX_EARLIER_ERRORS and ERROR_KEYWORDS.search(text):
+        return Relevance.UNUSUAL_ERROR
+    return Relevance.UNUSUAL if is_rare and not earlier_count else relevance
 
 
 def _find_lines_about_values(lines: Sequence[LogLine], values: Collection[_WrittenValue]) -> Iterable[LogLine]:

@@ -23,7 +23,7 @@ def quote(tmp_path):
 
 def test_lines_of_other_episodes_and_routine_lines_are_not_quoted(quote):
     lines = [
-        (2, "wrote table 1"),
+        *[(2, "wrote table 1")] * 9,
         (3, "error: early"),
         (5, "wrote table 2"),
         (5, "skipped a record"),
@@ -45,3 +45,10 @@ def test_crash_is_quoted_without_its_statistics_and_advice(quote):
 def test_tail_has_no_colours_and_keeps_the_message_of_a_long_crash_report(tmp_path):
     (tmp_path / "stdout.log").write_text(f"\x1b[31m{CRASH}\x1b[0m\n" + "used_memory:1\n" * 50)
     assert read_log_tail(tmp_path)[0] == CRASH
+
+
+def test_rare_lines_beat_an_election_even_if_other_episodes_had_them(quote):
+    rare = ["copied 7 bytes", "installed the snapshot of peer n2", "skipped a record"]
+    election = ["stepping down", "entering leader state", "became follower at term 3"]
+    lines = [(seconds, text) for seconds, texts in ((2, rare), (5, election + rare), (8, rare)) for text in texts]
+    assert quote(lines) == rare
