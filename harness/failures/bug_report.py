@@ -20,11 +20,11 @@ from splitbrain.harness.failures.replay import render_html_report_if_missing
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
-from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.catalog import describe_fault, explain_fault
+from splitbrain.harness.reports.issue_text import describe_violation, list_store_versions
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import describe_failure_signature
-from splitbrain.harness.reports.text.rules import find_violated_rule
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
 from splitbrain.harness.util.secrets.references import describe_needed_secrets
@@ -81,7 +81,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     page = REPLAY_COMMAND_PATTERN.sub(lambda _: html.escape(_format_replay_command(scenario) + build_option), page)
     (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
     title = _collapse_to_one_line(
-        describe_failure_signature(f"{plan.target_name}: {compute_finding_signature(violation)}")
+        f"{plan.target_name}: {describe_failure_signature(compute_finding_signature(violation))}"
     )
     _write_pytest_file(folder, title, scenario)
 
@@ -90,6 +90,8 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
         instructions += escape_markdown(f"; its adapter is {rebase_file_paths(plan.system, Path(), folder)}")
     instructions += describe_needed_secrets(plan.options)
     paragraphs = [f"# {escape_markdown(title)}"]
+    if overview := build_overview(run):
+        paragraphs += describe_violation(run, overview)
     paragraphs += [f"**{label}**: {text}" for label, text in _build_issue_sections(run, scenario, instructions)]
     (folder / ISSUE_FILE).write_text("\n\n".join(paragraphs) + "\n", encoding="utf-8")
     return folder
@@ -141,22 +143,15 @@ def _write_pytest_file(folder: Path, title: str, scenario: Scenario) -> None:
 
 
 def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) -> Iterator[tuple[str, str]]:
-    """Yields (label, Markdown) for each section of a bug report. The text assumes no knowledge of Splitbrain."""
+    """Yields (label, Markdown) for the sections that say how to reproduce the violation."""
     plan = scenario.plan
-    if rule := find_violated_rule(run.findings):
-        yield "Promised", escape_markdown(f"{rule.statement} ({rule.source})")
-    if overview := build_overview(run):
-        facts = [overview.headline, *overview.details]
-        yield "Happened", escape_markdown(" ".join(f"{fact.removesuffix('.')}." for fact in facts))
-        if overview.story:
-            yield "Before it", escape_markdown(" ".join(overview.story.lines))
     yield "When", escape_markdown(f"{_describe_setup(scenario)}. {_describe_failure_rate(scenario)}")
-    if plan.skip_adapter_check:
+    if explanations := dict.fromkeys(explain_fault(fault.family, fault.kind) for fault in scenario.faults):
+        yield "Faults", escape_markdown("; ".join(explanations))
+    if plan.skip_adapter_check and not (run.metadata.get("trial") or {}).get("skipped"):  # Else the run says so.
         yield "Caution", ADAPTER_CHECK_SKIPPED_WARNING
     yield "Repeat", instructions
-    metadata = {**(run.metadata.get("system") or {}), **(run.metadata.get("build") or {})}
-    versions = [str(metadata[key]) for key in ("version", "revision") if metadata.get(key)]
-    store = " ".join([plan.target_name, *versions])
+    store = " ".join([plan.target_name, *list_store_versions(run)])
     yield "Versions", escape_markdown(f"{store}, Splitbrain {VERSION}, {platform.platform()}")
     yield "More", f"{REPORT_FILE} shows such a run, and the test in this folder fails until the store is repaired"
 

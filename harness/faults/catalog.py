@@ -17,7 +17,7 @@ from splitbrain.harness.faults.admin.replace import REPLACE
 from splitbrain.harness.faults.admin.snapshot import SNAPSHOT
 from splitbrain.harness.faults.admin.transfer import TRANSFER
 from splitbrain.harness.faults.admin.version import VERSION
-from splitbrain.harness.faults.compound.catalog import COMPOUND
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.point import FAILPOINT
 from splitbrain.harness.faults.custom_fault import FaultTypesByName
@@ -226,6 +226,13 @@ def list_links_affected_by_fault(
     if select_edges is None:
         return []
     return sorted(select_edges(fault, leader, order, previous_leader))
+
+
+def explain_fault(family: str, kind: str) -> str:
+    """Says what a fault is meant to do, for readers who do not know its name."""
+    if family == COMPOUND.name and kind in COMPOUND_FAULTS:
+        return COMPOUND_FAULTS[kind].summary
+    return FAULT_TYPES[family].description
 
 
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:

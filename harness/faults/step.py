@@ -76,6 +76,7 @@ class FaultStep(msgspec.Struct, frozen=True):
     # At some time in each of these periods, a thread stopped at a breakpoint and was let go as soon as possible. That
     # too can widen a window enough, above all on a busy machine.
     traps: tuple[RecordedHold, ...] = ()
+    kill_duration_ns: int = 0  # from the start until the last of the nodes had been killed
 
     @property
     def takes_nodes_down(self) -> bool:
@@ -95,6 +96,14 @@ class FaultStep(msgspec.Struct, frozen=True):
 
     def spans(self, start_ns: int, end_ns: int) -> bool:
         return self.start_ns <= start_ns and (self.end_ns is None or self.end_ns >= end_ns)
+
+    def has_overtaken(self, node: str, sent_ns: int, received_ns: int) -> bool:
+        """Returns whether the step began to take a node down before its response reached the client."""
+        is_concurrent = sent_ns - self.kill_duration_ns <= self.start_ns and self.spans(received_ns, received_ns)
+        return self.takes_nodes_down and node in self.nodes and is_concurrent
+
+    def touches(self, node: str) -> bool:
+        return node in self.nodes or bool(self.list_affected_peers(node))
 
     def list_affected_peers(self, node: str) -> list[str]:
         return sorted({peer for link in self.links if node in link for peer in link} - {node})

@@ -34,6 +34,7 @@ from splitbrain.harness.reports.counterexample import (
 )
 from splitbrain.harness.reports.coverage.role_table import tabulate_fault_counts_by_node_role
 from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
+from splitbrain.harness.reports.issue_text import describe_violation, list_store_versions
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
 from splitbrain.harness.reports.overview.summary import Overview, build_overview
 from splitbrain.harness.reports.performance_summary import summarize_performance
@@ -131,31 +132,30 @@ def render_report(folder: Path) -> str:
 
 
 def write_counterexample(folder: Path) -> Path | None:
-    """Writes core.jsonl, porcupine.json, explain.md and window.html into counterexample/, and returns that folder.
+    """Writes explain.md into counterexample/, and returns that folder. Returns None if the run has no violation.
 
-    Returns None if no history is invalid. A liveness failure or a failed assertion, for example, has no counterexample.
+    An invalid history also gets core.jsonl, porcupine.json and window.html.
     """
     run = read_run(folder)
-    verdict = run.invalid_verdict
-    if verdict is None:
+    verdict, overview = run.invalid_verdict, build_overview(run)
+    if verdict is None and overview is None:
         return None
     target = folder / "counterexample"
     target.mkdir(exist_ok=True)
-    (target / "core.jsonl").write_bytes(b"".join(msgspec.json.encode(op) + b"\n" for op in verdict.get("core") or []))
-    (target / "porcupine.json").write_bytes(msgspec.json.encode(build_porcupine_visualization(run)))
-    overview = build_overview(run)
-    story = overview.story if overview else None
     shared_variables: TemplateVariables = {
         "command": _format_rerun_command(run, overview),
         "counterexample": build_counterexample_table_rows(run, list_conflicting_responses(run)),
         "is_invariant": is_user_invariant_violation(run),
         "is_sufficient": is_counterexample_sufficient(run),
     }
-    causes = story.lines if story else []
     markdown = render_markdown_document(
-        "counterexample.markdown", run=run, verdict=verdict, causes=causes, **shared_variables
+        "counterexample.markdown", run=run, verdict=verdict, **_build_issue_variables(run, overview), **shared_variables
     )
     write_atomically(target / "explain.md", markdown)
+    if verdict is None:
+        return target
+    (target / "core.jsonl").write_bytes(b"".join(msgspec.json.encode(op) + b"\n" for op in verdict.get("core") or []))
+    (target / "porcupine.json").write_bytes(msgspec.json.encode(build_porcupine_visualization(run)))
     html = render_html_page(
         "counterexample.html",
         Outcome.VIOLATION,
@@ -167,6 +167,17 @@ def write_counterexample(folder: Path) -> Path | None:
     )
     write_atomically(target / "window.html", html)
     return target
+
+
+def _build_issue_variables(run: RunFiles, overview: Overview | None) -> TemplateVariables:
+    store = Path(run.imported_from).name or _read_build_name(run)
+    paragraphs = describe_violation(run, overview) if overview else ()
+    return {
+        "title": f"{store}: {overview.headline.removeprefix('safety: ')}" if overview else store,
+        "paragraphs": [Markup(paragraph) for paragraph in paragraphs],  # noqa: S704 - They are escaped.
+        "store": " ".join([store, *list_store_versions(run), *run.stored_plan.get("varied_options", ())]),
+        "cluster_summary": _summarize_cluster(run),
+    }
 
 
 def _build_banner_variables(run: RunFiles, outcome: Outcome, overview: Overview | None) -> TemplateVariables:

@@ -48,6 +48,8 @@ def _read_typed_steps(fault: RecordedFault) -> Iterator[FaultStep]:
         holds = tuple(hold.shift(step.start_ns) for hold in start.holds)
         traps = tuple(trap.shift(step.start_ns) for trap in start.traps)
         step = replace(step, crash_point=start.crash_point, is_graceful=start.is_graceful, holds=holds, traps=traps)
+        if step.takes_nodes_down:
+            step = replace(step, kill_duration_ns=start.age_ns)
         nodes_by_end: dict[int | None, list[str]] = {}
         for node in start.nodes:
             end_ns = undo_times_ns.get((start.step, node), None if step.takes_nodes_down else fault.end_ns)

@@ -67,7 +67,7 @@ def list_observations(
         yield Observation(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
         yield Observation(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
     else:
-        yield from _observe_responses(run, incident, window, told)
+        yield from _observe_responses(run, incident, window, told, all_steps)
 
 
 def list_own_exits(run: RunFiles, incident: Incident, window: Window) -> list[dict[str, Any]]:
@@ -81,7 +81,7 @@ def list_own_exits(run: RunFiles, incident: Incident, window: Window) -> list[di
 
 
 def _observe_responses(
-    run: RunFiles, incident: Incident, window: Window, told: Sequence[FaultStep]
+    run: RunFiles, incident: Incident, window: Window, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
 ) -> Iterator[Observation]:
     wrong, rival = incident.first_wrong, incident.rival
     label = "wrong response" if incident.fate or find_wrong_response(run) else "last response involved"
@@ -94,9 +94,17 @@ def _observe_responses(
             text = f"{label}: {text}"
         elif incident.fate and incident.update and operation is not incident.update:
             text = f"the update was seen at {operation.node or 'an unnamed node'}"
+        if was_overtaken(operation, all_steps):
+            text += f", in a response that left {operation.node} before it went down"
         yield Observation(operation.last_event_ns, text)
     if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
         yield unknown
+
+
+def was_overtaken(operation: RecordedOperation, steps: Sequence[FaultStep]) -> bool:
+    """Returns whether a response seems to come from a node that was down."""
+    times_ns = operation.start_ns, operation.last_event_ns
+    return operation.type == "ok" and any(step.has_overtaken(operation.node, *times_ns) for step in steps)
 
 
 def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:

@@ -14,9 +14,11 @@ from itertools import islice
 
 import msgspec
 
+from splitbrain.harness.faults.catalog import explain_fault
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.process.hold_records import describe_places
-from splitbrain.harness.faults.step import Effect, FaultStep
+from splitbrain.harness.faults.step import RECORDING_DELAY_NS, Effect, FaultStep
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.holds import SuspectHold, rank_holds
 from splitbrain.harness.reports.causes.incident import (
     Incident,
@@ -45,6 +47,7 @@ MAX_TOLD_STEPS = 4
 MAX_TOLD_HOLDS = 2
 MAX_OTHER_FAILURES = 2
 MAX_NAMED_FILES = 2
+MIN_TOLD_KILL_NS = 5 * MILLISECOND
 
 
 class Story(msgspec.Struct, frozen=True):
@@ -77,14 +80,17 @@ def tell_story(run: RunFiles) -> Story | None:
     opening = []
     if not run.imported_from and not suspects.needs_no_fault:
         opening = [f"{capitalize_sentence(_write_opening(incident, suspects, told, all_steps), run.nodes)}."]
+        opening[:0] = _describe_earlier_violation(run, incident, told, all_steps)
+    further = _list_further_steps(incident, told or suspects.list_earlier()[:1], steps, all_steps)
     observations = list(list_observations(run, incident, window, told, all_steps))
-    observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in told[1:]]
+    observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in (*told[1:], *further)]
     observations += _observe_holds(rank_holds(incident, suspects, all_steps), told)
     observations.sort(key=lambda observation: observation.at_ns)
     events = [
         *(f"{format_time(at_ns)}: {text}." for at_ns, text in observations),
         *summarize_end_state(run, incident),
         *islice(_describe_other_failures(run, incident, all_steps, told), MAX_OTHER_FAILURES),
+        *_explain_faults(run, [*told, *further]),
         *_list_caveats(run, told),
     ]
     nodes = _list_suspect_nodes(incident, told, list_possible_forwarders(run, incident))
@@ -124,6 +130,48 @@ def _select_told_steps(suspects: Suspects, steps: Sequence[FaultStep]) -> list[F
     return [first, *suspects.list_companions(first)][:MAX_TOLD_STEPS] if first else []
 
 
+def _list_further_steps(
+    incident: Incident, named: Sequence[FaultStep], in_window: Sequence[FaultStep], all_steps: Sequence[FaultStep]
+) -> list[FaultStep]:
+    """Returns what else the suspect faults, and those still in force, had done to a node that failed.
+
+    A node may serve on after the decisive step, such as a request to remove a member, so the window can miss that.
+    """
+    if incident.symptom is not Symptom.NODE_FAILURE:
+        return []
+    in_force = [step for step in in_window if step.spans(incident.end_ns, incident.end_ns)]
+    fault_ids = {step.fault_id for step in (*named, *in_force) if step.effect is not Effect.HOLD}
+    steps = [step for step in all_steps if step.fault_id in fault_ids and step.start_ns <= incident.end_ns]
+    return [
+        step for step in steps if step not in named and (step.touches(incident.witness) or step.effect is Effect.ADMIN)
+    ]
+
+
+def _describe_earlier_violation(
+    run: RunFiles, incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
+) -> Iterator[str]:
+    """The suspect step may only have exposed a bug that had already shown, as in another workload."""
+    findings = (each for each in (*run.findings, *run.symptoms) if each.check == Check.HISTORY and each.at_ns)
+    first = min(findings, key=lambda finding: finding.at_ns or 0, default=None)
+    if not (told and incident.first_wrong and first and first.at_ns and first.at_ns < told[0].start_ns):
+        return
+    text = f"A response in workload {first.subject} was already wrong at {format_time(first.at_ns)}"
+    for step in [step for step in list_suspect_steps(run, first, all_steps) if step.start_ns <= first.at_ns][:1]:
+        text += f", after {step.text} at {format_time(step.start_ns)}"
+    yield f"{text}. So the following step need not be the cause."
+
+
+def _explain_faults(run: RunFiles, steps: Sequence[FaultStep]) -> list[str]:
+    """Explains the compound faults, and those whose step only names them."""
+    lines = []
+    for fault in run.faults:
+        texts = [step.text for step in steps if step.fault_id == fault.id]
+        if texts and (fault.family == COMPOUND.name or any(text.startswith(fault.display_name) for text in texts)):
+            name = fault.kind if fault.family == COMPOUND.name else fault.family
+            lines.append(f"What the fault {name} is meant to do: {explain_fault(fault.family, fault.kind)}.")
+    return list(dict.fromkeys(lines))
+
+
 def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep], forwarders: Sequence[str]) -> list[str]:
     hit = list(told[0].nodes) if told else []
     wrong = [incident.witness, incident.rival.node if incident.rival else ""]
@@ -151,12 +199,16 @@ def _write_opening(
 
 
 def _describe_step(incident: Incident, step: FaultStep) -> str:
-    return f"{step.text}{_describe_end(incident, step)}{_describe_losses(incident, step)}"
+    is_gradual = len(step.nodes) > 1 and step.kill_duration_ns >= MIN_TOLD_KILL_NS
+    duration = f", which took {step.kill_duration_ns / MILLISECOND:.0f} ms" if is_gradual else ""
+    return f"{step.text}{duration}{_describe_end(incident, step)}{_describe_losses(incident, step)}"
 
 
 def _describe_end(incident: Incident, step: FaultStep) -> str:
     if step.end_ns is None or not step.start_ns < step.end_ns <= incident.end_ns:
         return ""
+    if step.effect is Effect.ADMIN and step.end_ns - step.start_ns < RECORDING_DELAY_NS:
+        return ""  # The request was only sent.
     return f" ({'down ' if step.takes_nodes_down else ''}until {format_time(step.end_ns)})"
 
 

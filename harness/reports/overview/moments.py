@@ -16,7 +16,7 @@ from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
-from splitbrain.harness.reports.causes.observations import list_own_exits
+from splitbrain.harness.reports.causes.observations import list_own_exits, was_overtaken
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
     describe_list_difference,
@@ -78,7 +78,7 @@ def list_moments(
     context = [moment for moment in (*step_moments, *elections) if story.start_ns <= moment.at_ns <= story.end_ns]
     context.sort(key=lambda moment: (moment.kind is MomentKind.RECOVERY, -moment.at_ns))
     ranked = [
-        *_iter_incident_moments(run, story.incident),
+        *_iter_incident_moments(run, story.incident, responses),
         *(moment for moment in told if moment.kind is MomentKind.FAULT),
         *_iter_evidence_moments(run, story.incident),
         *(
@@ -97,6 +97,10 @@ def list_moments(
         if not set(moment.nodes) <= set(first.nodes):
             nodes, detail = (*first.nodes, *moment.nodes), f"{first.detail}\n{moment.detail}"
             unique[identity] = msgspec.structs.replace(first, nodes=nodes, detail=detail)
+    for operation in run.operations:
+        if (shown := unique.get(operation.invocation.i)) and was_overtaken(operation, steps):
+            caption = f"{shown.caption}, sent earlier".removeprefix(", ")
+            unique[shown.index] = msgspec.structs.replace(shown, caption=caption)
     return list(unique.values())
 
 
@@ -108,7 +112,7 @@ def make_response_moment(response: Response, kind: MomentKind = MomentKind.RESPO
     return Moment(at_ns, (operation.node,), kind, response.text, caption, detail, operation.invocation.i)
 
 
-def _iter_incident_moments(run: RunFiles, incident: Incident) -> Iterator[Moment]:
+def _iter_incident_moments(run: RunFiles, incident: Incident, responses: Sequence[Response]) -> Iterator[Moment]:
     fate = incident.fate
     key = fate.key if fate else None
     element = find_disputed_element(run)
@@ -136,6 +140,9 @@ def _iter_incident_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
         caption = "last good" if fate or not wrong else ""
         if fate and fate.earlier_wrong and (fate.earlier_wrong.return_time or 0) <= incident.last_good.last_event_ns:
             caption = "last seen"  # It has this update, but may lack another.
+        later = (each for each in responses if each.operation.last_event_ns > incident.last_good.last_event_ns)
+        if wrong and {each.text for each in later if each.is_read} - {describe_response(wrong, key, element).text}:
+            caption = caption.removeprefix("last ")
         yield make_response_moment(describe_response(incident.last_good, key, element), MomentKind.GOOD, caption)
 
 

@@ -175,7 +175,8 @@ def test_liveness_violation_has_a_report_but_no_counterexample(tmp_path: Path) -
     folder = write_run_folder(tmp_path, seconds=2)
     reasons = ["liveness: after all faults had healed, 3 of 40 keys could not be read"]
     update_json_file(folder / "run.json", outcome="violation", reasons=reasons, findings=[])
-    assert write_counterexample(folder) is None
+    assert write_counterexample(folder) == folder / "counterexample"
+    assert [path.name for path in (folder / "counterexample").iterdir()] == ["explain.md"]
     page = strip_scripts_and_styles(render_report(folder))
     assert "after all faults had healed, 3 of 40 keys could not be read" in extract_banner(page)
 

@@ -316,7 +316,7 @@ def test_bug_report_still_works_after_the_project_is_moved(
     ]
     assert write_bug_report(scenario, failed_run, None).name == "my_store-stale-read-2", "nothing is overwritten"
     text = (folder / "issue.md").read_text()
-    assert len([line for line in text.splitlines() if line]) <= 10
+    assert len([line for line in text.splitlines() if line]) <= 25
     assert "8 of 8 runs" in text
     assert 'href="history.jsonl"' not in (folder / "report.html").read_text(), "the history is not copied"
     assert str(tmp_path) not in text + (folder / "scenario.json").read_text()
@@ -455,3 +455,12 @@ def test_needs_of_an_earlier_experiment_stay_unless_they_are_refuted(failed_with
     earlier = replace(conclude_experiment(Trial(), []), needs=ConditionSet(faults=("kill",)), setups=(Setup((), 5),))
     merged = real._merge_experiments(earlier, measured, ())
     assert merged == (replace(measured, setups=earlier.setups) if failed_without_faults else earlier)
+
+
+def test_bug_report_has_a_readable_title_and_explains_its_faults(failed_run: Path, tmp_path: Path) -> None:
+    scenario = make_example_store_scenario(tmp_path, options=("snapshots=8/8",))
+    fault = Fault("compound-1", "compound", "isolated-removal", ("all",), {}, 0, 1)
+    folder = write_bug_report(msgspec.structs.replace(scenario, faults=(fault,)), failed_run, tmp_path / "report")
+    text = (folder / "issue.md").read_text()
+    assert text.startswith("# my_store snapshots=8/8: a stale read")
+    assert "asked to remove all other members" in text

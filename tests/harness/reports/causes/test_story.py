@@ -12,6 +12,7 @@ from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.overview.picture import draw_picture
+from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample
 from splitbrain.harness.reports.steps.reader import list_fault_steps
@@ -19,6 +20,7 @@ from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 from tests.support.harness.recorded_faults import crash, isolation, make_fault, node_fault, power_cut, step
+from tests.support.harness.run_file_edits import update_json_file
 
 LOST_WRITE = [
     (1.0, 1.01, "write", 1, 1, "n1"),
@@ -611,3 +613,52 @@ def test_window_closes_with_the_first_wrong_response_of_the_key(
     story = tell_story(run)
     assert [step.start_ns / SECOND for step in story.told_steps] == suspect_seconds
     assert list_suspect_steps(run, run.findings[0], list_fault_steps(run)) == story.steps
+
+
+def test_crash_is_told_with_every_step_of_its_fault_on_that_node(load):
+    fault = make_fault(
+        "compound",
+        {},
+        step(2, step=1, effect=Effect.CUT_OFF, nodes=["n3"], text="n3 was cut off", links=[("n3", "n1"), ("n3", "n2")]),
+        step(2.1, step=2, effect=Effect.ADMIN, nodes=["n3"], text="n3 was asked to remove n2"),
+        step(2.1001, undoes=2, nodes=["n3"]),
+        step(7, step=3, effect=Effect.PAUSE, nodes=["n3"], text="n3 was paused"),
+        kind="isolated-removal",
+    )
+    first, _, last = tell_story(add_exit(load([(5, 5.1, "read", None, None, "n3")], fault), "n3", 6, "panic")).events
+    assert first == "2.100 s: n3 was asked to remove n2."
+    assert last.endswith("the leader is cut off, and asked to remove all other members.")
+
+
+def test_crash_gets_a_text_for_a_bug_report(tmp_path):
+    folder = write_black_box_run(tmp_path, LOST_WRITE[:2], faults=[("kill", "one", {"nodes": ["n1"]}, 3, 4)])
+    finding = {"outcome": "violation", "check": "exit", "node": "n1", "at_ns": 5 * SECOND, "evidence": "n1 exited <b>"}
+    update_json_file(folder / "run.json", outcome="violation", findings=[finding], system={"version": "7.1"})
+    (path,) = write_counterexample(folder).iterdir()
+    assert path.name == "explain.md"
+    assert all(text in path.read_text() for text in (r"n1 exited \<b>", "n1 was killed", "7.1"))
+
+
+def test_response_that_arrives_after_a_slow_power_cut_began_is_explained(load):
+    cut = step(
+        3.05, step=1, effect=Effect.POWER_CUT, nodes=["n3", "n1"], text="n3 and n1 lost power", age_ns=SECOND // 20
+    )
+    fault = make_fault("power", {}, cut, step(4, undoes=1, nodes=["n3", "n1"]))
+    overview = build_overview(load([*LOST_AT_ITS_WRITER, (3.04, 3.07, "read", None, 2, "n1")], fault))
+    assert "n1 lost power, which took 50 ms" in overview.opening[0]
+    assert "3.070 s: the update was seen at n1, in a response that left n1 before it went down." in overview.events
+    assert "last good, sent earlier" in [moment.caption for moment in overview.picture.moments]
+
+
+def test_good_response_is_not_called_the_last_if_another_follows(load):
+    reads = [(3, 3.01, "read", None, 2, "n1"), (9.002, 9.004, "read", None, 2, "n3")]
+    captions = {moment.caption for moment in build_overview(load([*LOST_WRITE, *reads])).picture.moments}
+    assert captions & {"good", "last good"} == {"good"}
+
+
+@pytest.mark.parametrize("seconds, is_told", [(2, True), (6, False)])
+def test_wrong_response_before_the_suspect_step_is_told_first(load, seconds, is_told):
+    run = load(LOST_WRITE, kill("n2", 5))
+    earlier = {"outcome": "violation", "check": "history", "subject": "append", "at_ns": seconds * SECOND}
+    run.metadata["symptoms"] = [earlier]
+    assert ("workload append was already wrong" in tell_story(run).opening[0]) == is_told

@@ -1,0 +1,40 @@
+"""Words a violation for a store's maintainers, who do not know Splitbrain. explain.md and issue.md share this text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from splitbrain.harness.reports.overview.summary import Overview
+from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.text.rules import find_violated_rule
+from splitbrain.harness.util.text import escape_markdown, format_markdown_code
+
+
+def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
+    """Yields paragraphs of Markdown."""
+    if rule := find_violated_rule(run.findings):
+        yield format_section("Promised", f"{rule.statement} ({rule.source})")
+    details = [f"- {escape_markdown(line)}" for line in overview.details]
+    yield "\n".join([format_section("Happened", overview.headline), *details])
+    if overview.opening:
+        yield format_section("Before it", " ".join(overview.opening))
+    yield from _format_list("Story", [escape_markdown(line) for line in overview.events])
+    yield from _format_list("Log", [format_markdown_code(line) for line in overview.log_lines])
+    for label, lines in (("Cause", overview.cause), ("Caution", overview.cautions)):
+        if lines:
+            yield format_section(label, "; ".join(lines))
+
+
+def list_store_versions(run: RunFiles) -> list[str]:
+    entries = (run.metadata.get(name) for name in ("system", "build"))
+    metadata = {key: value for entry in entries if isinstance(entry, dict) for key, value in entry.items()}
+    return [str(metadata[key]) for key in ("version", "revision") if metadata.get(key)]
+
+
+def format_section(label: str, text: str) -> str:
+    return f"**{label}**: {escape_markdown(text)}"
+
+
+def _format_list(label: str, items: Sequence[str]) -> Iterator[str]:
+    if items:
+        yield "\n".join([f"**{label}**:", *(f"- {item}" for item in items)])
