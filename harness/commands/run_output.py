@@ -42,6 +42,7 @@ from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 
 MAX_PRINTED_FINDINGS = 6
 PICTURE_INDENT = "    "
+MAX_FRAMES = 8
 MAX_PICTURE_WIDTH = 120
 
 
@@ -86,6 +87,9 @@ def print_overview(overview: Overview) -> None:
     print_lines_with_label("before it", *overview.opening)
     print_lines_with_label("story", *overview.events)
     print_lines_with_label("log", *overview.log_lines)
+    for crash in overview.crashes[:1]:
+        rest = ["... (the report has all frames)"] if len(crash.stack) > MAX_FRAMES else []
+        print_lines_with_label("stack", f"of {crash.node}, innermost first:", *crash.stack[:MAX_FRAMES], *rest)
     print_lines_with_label("statements", *format_statements_for_terminal(overview.statements))
     print_lines_with_label("also", *overview.other_violations)
     print_lines_with_label("caution", *overview.cautions)

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from splitbrain.checker.terminal_escaping import escape_single_line
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.reports.overview.summary import Overview
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.rules import find_violated_rule
 from splitbrain.harness.util.text import escape_markdown, format_markdown_code
+
+MAX_LINE_LENGTH = 400
 
 
 def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
@@ -20,6 +24,12 @@ def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
         yield format_section("Before it", " ".join(overview.opening))
     yield from _format_list("Story", [escape_markdown(line) for line in overview.events])
     yield from _format_list("Log", [format_markdown_code(line) for line in overview.log_lines])
+    for crash in overview.crashes:
+        yield format_section(f"Stack of {escape_markdown(crash.node)}", compute_finding_signature(crash))
+        yield _format_block(crash.stack)
+    if overview.story and (event := overview.story.incident.exit_event) and event.get("last_lines"):
+        yield format_section("Last output", f"of {event['node']}, before its exit")
+        yield _format_block([line[:MAX_LINE_LENGTH] for line in event["last_lines"]])
     for label, lines in (("Cause", overview.cause), ("Caution", overview.cautions)):
         if lines:
             yield format_section(label, "; ".join(lines))
@@ -33,6 +43,11 @@ def list_store_versions(run: RunFiles) -> list[str]:
 
 def format_section(label: str, text: str) -> str:
     return f"**{label}**: {escape_markdown(text)}"
+
+
+def _format_block(lines: Sequence[str]) -> str:
+    """Unlike a fence, an indentation cannot be ended by the text."""
+    return "\n".join(f"    {escape_single_line(line.expandtabs())}" for line in lines)
 
 
 def _format_list(label: str, items: Sequence[str]) -> Iterator[str]:

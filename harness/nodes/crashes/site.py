@@ -23,7 +23,7 @@ REPORTER = re.compile(
 HELPER = re.compile(
     r"\b(abort|die|fail\w*|check\w?|must|verify|ensure|require|expect|bug|crash|throw\w*|raise|err\w*|unwrap|assert\w*"
     r"|panic\w*|fatal\w*|invariant|unreachable|exception\w*|exit|halt|terminate|trap|\w*alloc|\w?free|\w*cpy)\b"
-    r"|^(log\w?|output|new|wrap\w?|create|of)$"
+    r"|^(log\w?|output|new|wrap\w?|create|of|lambda|genexpr)$"
 )
 HELPER_CLASS = re.compile(r"(?i)(assert\w*|preconditions|invariants|ensure|verify|exception|logger|utils?)\W+\w+$")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum, auto
+from typing import Any
 
 import msgspec
 
@@ -58,6 +59,7 @@ class Incident(msgspec.Struct, frozen=True):
     error: str = ""  # what a failed node has said about its failure
     writer: str = ""  # the node that took the update, if known
     rival: RecordedOperation | None = None  # a response that contradicts `first_wrong`, and may be wrong in its place
+    exit_event: dict[str, Any] | None = None
 
     def list_wrong_nodes(self) -> list[str]:
         """Returns the nodes that failed or may have responded wrongly. "" stands for an unknown node."""
@@ -236,12 +238,13 @@ def _build_incident_from_fate(
 def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
     error = "\n".join(finding.lines[:2]) if finding.check == Check.LOG else ""
     exits = [event for event in run.cluster_events if event.get("kind") in EXIT_EVENTS and event.get("node") == node]
+    event = None
     if exits and finding.check in {Check.EXIT, Check.ASSERTION}:
         event = min(exits, key=lambda event: abs(event["t"] - at_ns))
         at_ns = event["t"]
         error = quote_exit(event)
     at_ns = max(0, at_ns)
-    return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error)
+    return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error, exit_event=event)
 
 
 def _build_liveness_incident(run: RunFiles, finding: Finding) -> Incident:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -9,6 +10,8 @@ from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.faults.step import LEADER_LINE, RECORDING_DELAY_NS, Effect, FaultStep, format_clause
+from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.dependencies import list_unreachable_required_peers
@@ -55,7 +58,7 @@ def list_observations(
         yield Observation(window.end_ns, "an earlier wrong response, presumably with the same cause")
     for event in list_own_exits(run, incident, window):
         message = f": {quote}" if (quote := quote_exit(event).rstrip(".")) else ""
-        yield Observation(event["t"], f"{event['node']} exited by itself{message}")
+        yield Observation(event["t"], f"{event['node']} {_describe_signal(event) or 'exited by itself'}{message}")
     if incident.symptom is Symptom.NODE_FAILURE:
         yield _observe_node_failure(incident, told, all_steps)
     elif wrong is None:
@@ -169,8 +172,19 @@ def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:
     return Observation(first.invoke_time or start_ns, f"sent, with unknown outcome: {join_with_and(names)}")
 
 
+def _describe_signal(exit_event: dict[str, Any]) -> str | None:
+    number = find_exit_signal(exit_event.get("code"))
+    if number is None or number not in CRASH_SIGNALS:
+        return None
+    crash = read_crash(exit_event)
+    text = f"crashed with {signal.Signals(number).name} {crash.site}".strip()
+    return text if crash.message else f"{text}, and logged no reason"
+
+
 def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]) -> Observation:
     phrase = FAILURE_PHRASES.get(incident.finding.check, "failed") if incident.finding else "failed"
+    if phrase == FAILURE_PHRASES[Check.EXIT] and incident.exit_event:
+        phrase = _describe_signal(incident.exit_event) or phrase
     text = f"{incident.witness or 'the cluster'} {phrase}"
     since_ns = told[0].start_ns if told else incident.end_ns
     starts = [

@@ -9,6 +9,7 @@ import msgspec
 from splitbrain.checker.fate.record import Fate
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation, sort_root_causes_first
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.observations import format_time
@@ -48,6 +49,7 @@ class Overview(msgspec.Struct, frozen=True):
     opening: list[str]  # the story's lines about the most suspect step
     events: list[str]  # its other lines, which begin with their times
     log_lines: list[str]
+    crashes: list[Finding]  # the distinct ones that have a stack
     statements: list[SentStatements]
     picture: Picture | None
     cause: list[str]  # what an experiment has shown
@@ -74,6 +76,7 @@ def build_overview(run: RunFiles) -> Overview | None:
         opening=story.opening if story else [],
         events=story.events if story else [],
         log_lines=[f"{format_time(quote.at_ns)}, {quote.node}: {quote.text}" for quote in quotes],
+        crashes=_list_crashes_with_stacks(run),
         statements=list_sent_statements(run) if primary.check == Check.HISTORY else [],
         picture=draw_picture(run, story) if story else None,
         cause=experiment.lines if experiment else [],
@@ -81,6 +84,14 @@ def build_overview(run: RunFiles) -> Overview | None:
         cautions=_list_cautions(run),
         commands=_suggest_commands(run),
     )
+
+
+def _list_crashes_with_stacks(run: RunFiles) -> list[Finding]:
+    by_signature: dict[str, Finding] = {}
+    for finding in (*sort_root_causes_first(run.findings), *run.symptoms):
+        if finding.stack:
+            by_signature.setdefault(compute_finding_signature(finding), finding)
+    return list(by_signature.values())
 
 
 def _describe_violation(run: RunFiles, finding: Finding, fate: Fate | None) -> list[str]:

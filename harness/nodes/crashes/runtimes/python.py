@@ -54,8 +54,8 @@ def read(text: str) -> Crash:
 def _make_frame(match: re.Match[str]) -> Frame:
     file = match["file"]
     module = file.removesuffix(".py").removesuffix("/__init__").rpartition("/")[2]
-    is_unnamed = re.fullmatch(r"<(lambda|genexpr|\w+comp)>", match["name"])
-    origin = choose_origin(runtime=is_unnamed or STANDARD.search(file), library=DEPENDENCY.search(file))
+    is_inlined = re.fullmatch(r"<\w+comp>", match["name"])  # since Python 3.12
+    origin = choose_origin(runtime=is_inlined or STANDARD.search(file), library=DEPENDENCY.search(file))
     return Frame(f"{module}.{match['name']}", f"{file}:{match['line']}", origin)
 
 
