@@ -37,7 +37,7 @@ def find_executed_breakpoint(tid: int) -> int | None:
     """Returns the address of the `int3` that has stopped a thread, or None if its SIGTRAP has another origin."""
     registers = Registers()
     send_request(ptrace.GETREGS, tid, ctypes.addressof(registers))
-    return int(registers[RIP_INDEX]) - 1 if ptrace.read_signal_code(tid) == SI_KERNEL else None
+    return int(registers[RIP_INDEX]) - 1 if ptrace.read_signal(tid)[0] == SI_KERNEL else None
 
 
 def set_program_counter(tid: int, address: int) -> None:

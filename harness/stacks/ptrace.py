@@ -29,6 +29,7 @@ O_TRACEEXEC = 0x10
 O_EXITKILL = 0x100000
 
 SI_CODE_INDEX = 2
+SI_PID_INDEX = 4
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.ptrace.restype = ctypes.c_long
@@ -43,11 +44,11 @@ def send_request(request: int, tid: int, data: int = 0, address: int = 0) -> int
     return result
 
 
-def read_signal_code(tid: int) -> int:
-    """Returns `si_code` of the signal that has stopped a thread. It is positive unless a process sent the signal."""
+def read_signal(tid: int) -> tuple[int, int]:
+    """Returns `si_code` and `si_pid` of the signal that has stopped a thread. The code of a fault is positive."""
     siginfo = (ctypes.c_int * 32)()
     send_request(GETSIGINFO, tid, ctypes.addressof(siginfo))
-    return int(siginfo[SI_CODE_INDEX])
+    return int(siginfo[SI_CODE_INDEX]), int(siginfo[SI_PID_INDEX])
 
 
 def read_status(tid: int) -> dict[str, str]:

@@ -10,6 +10,8 @@ from splitbrain.harness.stacks.unwinder import Backtrace, UnwindError
 
 SWITCH_VARIABLE = "SPLITBRAIN_CRASH_STACKS"
 MAX_HANDLED_SIGNALS = 100
+SI_USER = 0
+WHOLE_PROCESS = "the program sent itself the signal with kill(2), and another thread got it: use raise(3) instead"
 NO_ACCESS = (
     "the program cannot be inspected, since it has changed its user or is not dumpable: start it as that user, with"
     " `run_as` in the adapter or `user` in the Compose file"
@@ -26,7 +28,7 @@ class TracedProcess:
         self.origin: Backtrace | None = None
         self.is_origin_raised = False  # by kill(2) or raise(3), and not by the processor
         self.problem: str | None = None  # why there is no origin
-        self._origin_signal = 0
+        self._origin_signal = self._origin_thread = 0
         self._signal_count = 0
         self._has_threads = False
 
@@ -56,8 +58,12 @@ class TracedProcess:
         if self._signal_count > MAX_HANDLED_SIGNALS:
             self._exempt_as("a program that handles such signals routinely")
         self._inspect_libraries(tid)
-        is_raised = ptrace.read_signal_code(tid) <= 0
-        if self.is_exempt or (is_raised and signal_number == self._origin_signal):
+        code, sender = ptrace.read_signal(tid)
+        is_raised = code <= 0
+        if self.is_exempt or (is_raised and (signal_number == self._origin_signal or self._is_handled_elsewhere(tid))):
+            return
+        if (code, sender) == (SI_USER, self.pid) and self._has_threads and not _is_sender(tid, signal_number):
+            self.problem = WHOLE_PROCESS
             return
         try:
             with ptrace.ProcAccess(tid):
@@ -65,11 +71,21 @@ class TracedProcess:
         except UnwindError as error:
             backtrace = None
             self.problem = self.problem or f"elfutils could not unwind the stack: {error}"
-        ptrace.read_signal_code(tid)  # This fails if the crash of another thread has ended the process meanwhile.
+        ptrace.read_signal(tid)  # This fails if the crash of another thread has ended the process meanwhile.
         # libdw takes the address 0 for the end of the stack.
         is_in_handler = self.origin and backtrace and self.origin.addresses[0] in {*backtrace.addresses[1:], 0}
         if not is_in_handler:
-            self.origin, self.is_origin_raised, self._origin_signal = backtrace, is_raised, signal_number
+            self.origin, self.is_origin_raised = backtrace, is_raised
+            self._origin_signal, self._origin_thread = signal_number, tid
+
+    def _is_handled_elsewhere(self, tid: int) -> bool:
+        """A handler may wait for another thread to report its signal, which stays blocked until it returns."""
+        if self._origin_thread in {0, tid}:
+            return False
+        try:
+            return bool(int(ptrace.read_status(self._origin_thread)["SigBlk"], 16) >> (self._origin_signal - 1) & 1)
+        except ProcessLookupError:
+            return False
 
     def _inspect_libraries(self, tid: int) -> None:
         try:
@@ -82,3 +98,12 @@ class TracedProcess:
         if description:
             self.is_exempt, self.origin = True, None
             self.problem = f"Splitbrain does not trace {description}, or what it starts: see the node's own output"
+
+
+def _is_sender(tid: int, signal_number: int) -> bool:
+    """Returns whether the signal is the second argument of the call at whose end the thread has stopped."""
+    try:
+        with ptrace.ProcAccess(tid):
+            return ptrace.read_thread_file(tid, "syscall").split()[2:3] == [hex(signal_number).encode()]
+    except PermissionError:
+        return False

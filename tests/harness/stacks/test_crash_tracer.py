@@ -58,6 +58,7 @@ def list_functions(stack, module):
         ("append raise", SEGV, ["append_entry", "main"]),
         ("thread kill", SEGV, ["append_entry", "work"]),
         ("append abort", ABRT, ["append_entry", "main"]),
+        ("append delegate", ABRT, ["append_entry", "main"]),
         ("append exit", 139, ["append_entry", "main"]),
         ("truncate recover 2", SEGV, ["truncate_log", "main"]),
         ("abort recover 2", ABRT, ["check_term", "main"]),
@@ -83,6 +84,12 @@ def test_crash_behind_a_wrapper(run_node, program, script, status):
 @pytest.mark.parametrize("script, status", [("$0 append; exit 3", 3), ("($0 append; true) &", 0)])
 def test_crash_of_a_helper_is_not_the_nodes(run_node, program, script, status):
     assert run_node("sh", "-c", script, program, status=status) is None
+
+
+@pytest.mark.parametrize("bug", ["kill", "thread-kill"])
+def test_signal_to_the_whole_process_never_gives_another_threads_stack(run_node, program, bug):
+    stack = run_node(program, bug, status=ABRT)
+    assert "kill(2)" in stack.missing if stack.missing else "give_up" in list_functions(stack, program)
 
 
 def test_overflow_has_64_frames(run_node, program):

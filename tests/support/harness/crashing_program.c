@@ -28,6 +28,8 @@ static inline __attribute__((always_inline)) void inlined(void) { *nowhere = 4; 
 FRAME void *work(void *unused) { append_entry(); return 0; }
 FRAME void *outlive(void *unused) { pthread_join(main_thread, 0); return work(0); }
 FRAME void *idle(void *unused) { for (;;) usleep(10000); }
+FRAME void *report(void *unused) { abort(); }
+FRAME void *give_up(void *unused) { kill(getpid(), SIGABRT); return idle(0); }
 
 static void handle(int number) {
     if (IS(handler, "recover")) siglongjmp(recovery, 1);
@@ -35,6 +37,7 @@ static void handle(int number) {
     if (IS(handler, "raise")) raise(number);
     if (IS(handler, "kill")) { kill(getpid(), number); pause(); }
     if (IS(handler, "abort")) abort();
+    if (IS(handler, "delegate")) { pthread_t reporter; pthread_create(&reporter, 0, report, 0); pause(); }
     if (IS(handler, "exit")) _exit(128 + number);
 }
 
@@ -58,7 +61,7 @@ int main(int count, char **arguments) {
         static struct sigaction action;
         handler = arguments[2];
         action.sa_handler = handle;
-        action.sa_flags = SA_NODEFER;
+        action.sa_flags = IS(handler, "delegate") ? 0 : SA_NODEFER;
         sigaction(SIGSEGV, &action, 0);
     }
     if (IS(handler, "recover")) {
@@ -78,6 +81,8 @@ int main(int count, char **arguments) {
     if (IS(bug, "thread")) { pthread_create(&thread, 0, work, 0); pthread_join(thread, 0); }
     if (IS(bug, "orphan")) { main_thread = pthread_self(); pthread_create(&thread, 0, outlive, 0); pthread_exit(0); }
     if (IS(bug, "threads")) { for (int i = 0; i < 8; i++) pthread_create(&thread, 0, work, 0); pause(); }
+    if (IS(bug, "kill")) { pthread_create(&thread, 0, idle, 0); give_up(0); }
+    if (IS(bug, "thread-kill")) { pthread_create(&thread, 0, give_up, 0); idle(0); }
     if (IS(bug, "idle")) { for (int i = 0; i < 3; i++) pthread_create(&thread, 0, idle, 0); idle(0); }
     return 0;
 }
