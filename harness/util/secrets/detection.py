@@ -43,13 +43,14 @@ UNNAMED_SECRETS = (
 )
 # `-pSECRET` and `-a SECRET` of database clients, and `-u user:SECRET`. Other programs use these letters otherwise.
 SHORT_OPTION = re.compile(r"""(?<!\S)-(?P<letter>[pau])(?P<gap>\ *)(?:'([^']*)'|"([^"]*)"|([^\s=-]\S*))""")
-# Ports, addresses, host names, paths, URLs, placeholders and assignments.
+# Ports, addresses, host names, paths, URLs, placeholders, assignments, quantities, and names of algorithms.
 ORDINARY_ARGUMENT = re.compile(
     r"\d{1,5}|[\d.]+[.:,-][\d.:,-]+(/\w+)?|\[?[\da-f]*:[\da-f]*:[\da-f:.]*(\]:\d+)?|([\w.-]*:\d+,?)+"
     r"|localhost|[a-z\d_-]+(\.[a-z\d-]+)*\.[a-z]+|[.~]*/.*|\w+://.*|\$?\{.*|[a-z._-]+=.+"
+    r"|\d+([kKmMgG][bB]?|m?s)|(sha|crc|aes|x86_|amd|arm|aarch)\d{1,3}"
 )
 PLAIN_WORDS = re.compile(
-    r"[a-z]+([._-]?[A-Z][a-z]{2,}|[._-][a-z]+)*(-?\d)?(=.*)?"
+    r"[a-z]+([._-]?[A-Z][a-z]{2,}|[._-][a-z]+)*(\d|-\d\d?)?(=.*)?"
 )  # such as the rest of `-peer-port`, or `-a always`
 PASSWORD_CLIENT = re.compile(r"(mysql\w*|mariadb|mongosh|(redis|valkey)[_-]cli)[ _]|(?<!\S)-u(\s|root|admin)")
 # A part of a DSN, query, command line or configuration. The value is in a lookahead, as it may hold further parts.

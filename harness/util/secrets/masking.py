@@ -30,6 +30,7 @@ MIN_MASKED_LENGTH = 4
 MIN_CUT_LENGTH = 8
 RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[\w.-]+")
 TEXT_SNIFF_BYTES = 4096
+WORD_START = r"(?:(?<![A-Za-z0-9])|(?<=[\[;]\dm)|(?<=[\[;]\d\dm))"  # also after a colour code
 
 logger = logging.getLogger("splitbrain")
 
@@ -134,7 +135,7 @@ def _build_pattern(secrets: frozenset[str]) -> str:
         if not WEAK_SECRET.fullmatch(spelling):
             alternatives.append(re.escape(spelling))
         elif len(spelling) >= MIN_MASKED_LENGTH:
-            alternatives.append(rf"(?<![A-Za-z0-9]){re.escape(spelling)}(?![A-Za-z0-9])")
+            alternatives.append(rf"{WORD_START}{re.escape(spelling)}(?![A-Za-z0-9])")
     return "|".join(alternatives)
 
 

@@ -79,7 +79,7 @@ def test_incomplete_folder_is_refused(tmp_path, file, content, message):
 def test_stored_log_has_no_secret(tmp_path, monkeypatch, secret):
     monkeypatch.setattr(masking, "list_known_secrets", lambda: frozenset({secret}))
     run = ScriptedRun(tmp_path)
-    run.exit_node("n1", 1, f"FATAL cannot log in with password={secret}\n", crashed=True)
+    run.exit_node("n1", 1, f"FATAL cannot log in with password=\x1b[1m{secret}\x1b[0m\n", crashed=True)
     live = compute_violation_signatures(run.analyze_findings())
     write_run_log(tmp_path, run.log)
     assert secret.encode() not in gzip.decompress((tmp_path / RUN_LOG_FILE).read_bytes())

@@ -158,6 +158,7 @@ def test_secret_in_a_url_or_a_clients_option_is_replaced(template, secret):
     "value",
     [
         *("-p6379", "-p 8080:80/tcp", "-a 10.0.0.1", "-a ::1", "-a db.invalid", "-a n1:80,n2:80", "-a node1", "-a -v"),
+        *("-a node-10", "-p 64mb", "-a x86_64", "-a sha256"),
         *("--user 1000:1000", "-u 1000:1000", "--user root", "-u redis://db:6379", "-p /run/db.pid", "-a always"),
         *("-port 80 -peer-urls=x -pprof -peerPort 1 -addr :80", "-agentlib:jdwp", "redis-cli -p 6379", "-p=80"),
         *("--user redis:redis", "-u nobody:nogroup"),
