@@ -28,7 +28,7 @@ from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError, scan_log
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
 from splitbrain.harness.nodes.crashes.released import find_logged_frame
-from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES
+from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES, NETWORK_ERROR, is_mild
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
@@ -122,7 +122,10 @@ def _list_asserting_exits(log: RunLog, logs: NodeLogs, found: Collection[LoggedE
     for each in log.recorded_exits:
         node, crash = each.event.node, read_crash(each.event.fields)
         has_asserted = crash.source <= Source.FATAL_LINE and FAILED_ASSERTION.search(crash.message)
-        if not has_asserted or each.excuse not in EXCUSES_WITHOUT_FAULT or _is_ignored(LogError(0, crash), logs):
+        is_harmless = NETWORK_ERROR.search(crash.message) or is_mild(crash.message)
+        if not has_asserted or is_harmless or each.excuse not in EXCUSES_WITHOUT_FAULT:
+            continue
+        if _is_ignored(LogError(0, crash), logs):
             continue
         if not any(
             logged.node == node and not logged.excuse and _is_same_crash(logged, node, crash) for logged in found
@@ -136,7 +139,8 @@ def _is_same_crash(logged: LoggedError, node: str, exit_crash: Crash) -> bool:
     if name_crash(crash) == name_crash(exit_crash) or (logged.node == node and _announces_exit(logged.error)):
         return True
     is_quoted = logged.node == node and crash.message in exit_crash.message
-    return (is_quoted and not crash.is_identified) or (not crash.site and name_gist(crash) == name_gist(exit_crash))
+    has_less = not crash.is_identified or exit_crash.site.startswith(f"{crash.site} from ")
+    return (is_quoted and has_less) or (not crash.site and name_gist(crash) == name_gist(exit_crash))
 
 
 def _announces_exit(error: LogError) -> bool:

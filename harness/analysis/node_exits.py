@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import signal
 from collections.abc import Mapping
+from itertools import filterfalse
 from typing import Any
 
 import msgspec
@@ -35,7 +36,7 @@ from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describ
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind
-from splitbrain.harness.nodes.error_lines import CRASH_LINE, HOST_ERROR
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, HOST_ERROR, is_mild
 from splitbrain.harness.nodes.output import quote_exit, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
@@ -91,6 +92,7 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
         log.failed_starts[event.node] = NodeExit(at_ns, fields, name)
         return None
     last_lines = drop_rust_backtraces(fields).get("last_lines", [])
+    last_lines = [*filterfalse(is_mild, last_lines[:-1]), *last_lines[-1:]]
     assertion = get_store_specific_checks(log.plan.system).classify_exit(fields.get("code"), last_lines)
     message = quote_exit(fields)
     facts = CrashFacts(

@@ -49,11 +49,13 @@ def add_released_log_names(finding: Finding, error: LogError) -> Finding:
 
 def drop_rust_backtraces(fields: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns an exit's fields as they are without `RUST_BACKTRACE`, which earlier releases did not set."""
+    if not any("stack backtrace:" in stream["lines"] for stream in fields.get("output", ())):
+        return fields
     output = [
         {**stream, "lines": rust.BACKTRACE.sub(f"{RUST_NOTE}\n", "\n".join(stream["lines"])).split("\n")}
         for stream in fields.get("output", ())
     ]
-    return fields if output == fields.get("output", []) else {**fields, **read_released_details(output)}
+    return {**fields, **read_released_details(output)}
 
 
 def _sign_exit(fields: Mapping[str, Any], checks: StoreSpecificChecks) -> str:

@@ -183,7 +183,7 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         """An entry of an earlier release knows a crash by its former name. One that a user wrote may have today's."""
         if self.effective_format is MarkFormat.CRASH_SITES or not seen.former_signatures:
             return (seen.signature,)
-        may_be_current = has_message(name) or name == seen.signature
+        may_be_current = name == seen.signature or (self.is_prefix and has_message(name))
         return (*seen.former_signatures, seen.signature) if may_be_current else seen.former_signatures
 
     def _may_cover(self, name: str, seen: str) -> bool:

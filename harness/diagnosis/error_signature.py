@@ -39,6 +39,7 @@ ERROR_KEYS = "err|error|kind|code|reason|cause|msg|message"
 FIELD = re.compile(rf"\b(?!(?:{ERROR_KEYS}|level)=)([a-z][\w.-]*)=[\w.-]+")
 WORDS_OF_ERROR = re.compile(
     rf'[A-Za-z]{{2,}}(?:[ #:,]+[a-z]{{2,}}\b(?![:=])){{2}}|\b(?:{ERROR_KEYS})(?:=|: ?)"?[A-Za-z]|^\["\w'
+    r"|\b(?:source|inner): [A-Z][a-z]"
 )
 MIXED_CASE = re.compile(r"(?<![A-Za-z])(?=[A-Za-z]*[a-z][A-Z])[A-Za-z]{8,}")
 CAMEL_WORD = re.compile(r"[A-Z]?[a-z]+")

@@ -18,8 +18,8 @@ CRASH_SIGNALS = MEMORY_SIGNALS | ABORT_SIGNALS | {signal.SIGFPE}
 LAST_WORDS_LINES = 5
 
 FAILED_ASSERTION = re.compile(
-    r"(?i:\bassert(ion)?\b.*\b(fail|violat)|\bfailed ?assert)|AssertionError|\bCheck failed: |Invariant failure"
-    rf"|{REDIS_ASSERTION}"
+    r"(?i:\bassert(ion)?\b.*\b(fail|violat)|\bfailed ?assert)|AssertionError|Invariant failure"
+    rf"|(?<![Hh]ealth )\bCheck failed: |{REDIS_ASSERTION}"
 )
 MEMORY_ERROR = re.compile(
     r"Segmentation fault|SIG(SEGV|BUS)(: | \()|invalid memory address|(Address|Memory)Sanitizer|double free|free\(\): "
@@ -38,7 +38,7 @@ def classify_crash(crash: Crash, fields: Mapping[str, Any]) -> CrashKind:
     exit_signal = find_exit_signal(fields.get("code"))
     text = crash.message
     if crash.source is not Source.CRASH_REPORT:  # A wrapper or a handler may add lines after the error.
-        text = "\n".join([text, *fields.get("last_lines", ())[-LAST_WORDS_LINES:]])
+        text = "\n".join([text, fields.get("first_error", ""), *fields.get("last_lines", ())[-LAST_WORDS_LINES:]])
     if FAILED_ASSERTION.search(text):
         return CrashKind.ASSERTION
     if exit_signal in MEMORY_SIGNALS or MEMORY_ERROR.search(text):

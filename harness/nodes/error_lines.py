@@ -58,6 +58,12 @@ def looks_like_error(line: str) -> bool:
     return any(pattern.search(line) for pattern in (CRASH_LINE, FATAL_LEVEL, ERROR_LEVEL))
 
 
+def is_mild(line: str) -> bool:
+    """Returns whether the line's level is below that of an error. A level after a word such as "fatal" is quoted."""
+    level = MILD_LEVEL.search(line)
+    return level is not None and not looks_like_error(line[: level.start()])
+
+
 def is_routine_warning(line: str) -> bool:
     """Returns whether a line below the error level speaks of an error only in a field, as structured logs often do."""
     message = ERROR_FIELD.split(line)[0]

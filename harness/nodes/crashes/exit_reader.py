@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice, takewhile
-from typing import Any
+from itertools import takewhile
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -17,31 +17,35 @@ from msgspec.structs import replace
 from splitbrain.harness.nodes.crash_kinds import ABORT_SIGNALS, classify_crash, find_exit_signal
 from splitbrain.harness.nodes.crashes.last_words import (
     REPORT_LINES,
-    SHUTDOWN,
     find_last_words,
     has_low_level,
     list_notable_lines,
 )
-from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame, Source
 from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
 from splitbrain.harness.nodes.crashes.runtimes.native import BACKTRACE_FRAME, NATIVE
 from splitbrain.harness.nodes.crashes.runtimes.native_frames import make_frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import Runtime
 from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_site, find_site
+from splitbrain.harness.nodes.crashes.survival import (
+    EFFECT,
+    MAX_LATE_LINES,
+    has_later_error,
+    has_outlived,
+    may_have_outlived,
+)
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
     FATAL_LEVEL,
     MAX_LINE_BYTES,
     NETWORK_ERROR,
+    is_mild,
     join_error_lines,
-    looks_like_error,
     shorten_for_quoting,
 )
 from splitbrain.harness.stacks.native_stack import NativeStack
 
 MAX_REPORT_LINES = 400
-MAX_LATE_LINES = 5  # Other threads may still log while a process ends.
-MAX_MESSAGE_LINES = 2
 BUILD_ID_DIGITS = 8
 MAX_LAST_WORDS = 4
 
@@ -52,8 +56,8 @@ SIGNAL_REPORT = re.compile(
 )
 ABORT = re.compile(r"\b[46]$|ABRT|ILL|Abort")
 FATAL_LINE = re.compile(
-    rf"(?i:{FATAL_LEVEL.pattern}|\b(assert(ion)?|invariant|check) fail)|\b(SEVERE|CRIT|EMERG|FTL)\b|^=CRASH REPORT"
-    r"|^Exception in thread |\d [CF] \| |\"s\":\"F\""
+    rf"(?i:{FATAL_LEVEL.pattern}|\b(assert(ion)?|invariant) fail)|\b(SEVERE|CRIT|EMERG|FTL)\b|^=CRASH REPORT"
+    r"|(?<![a-z] )\bC(heck|HECK) failed|^F\d{6} |^Exception in thread |\d [CF] \| |\"s\":\"F\""
 )
 STACK_HEADING = re.compile(r"(?i)(^|[^\w ] *|(panic|error|fatal) +)(stack ?)?(back)?trace( below| follows)?\W*$")
 # Banners, lines that are only a logger's prefix, and the parts of stacks that are not indented
@@ -64,22 +68,35 @@ DECORATION = re.compile(
 )
 
 
+class _Suspect(NamedTuple):
+    """What may have ended the process."""
+
+    crash: Crash
+    is_survivable: bool
+    is_local: bool = False  # It reports the end of only a thread or a request.
+
+
 def read_crash(fields: Mapping[str, Any]) -> Crash:
     """Takes the fields of an exit event. Once recorded, those have the crash instead of the output."""
     if "crash" in fields:
         return msgspec.convert(fields["crash"], Crash)
     exit_signal = find_exit_signal(fields.get("code"))
     streams = list(_list_streams(fields))
-    crashes = (crash for lines, is_fresh in streams for crash in _read_stream(lines, is_fresh=is_fresh))
-    possible = (
-        crash for crash, may_be_unrelated in crashes if not may_be_unrelated or _fits_signal(crash, exit_signal)
-    )
-    crash = min(possible, key=lambda crash: crash.source, default=Crash(source=Source.NOWHERE))
+    suspects = [
+        each
+        for lines, is_fresh in streams
+        for each in _read_stream(lines, is_fresh=is_fresh)
+        if not each.is_survivable or _fits_signal(each.crash, exit_signal)
+    ]
+    chosen = min(suspects, key=lambda each: each.crash.source, default=None)
+    crash = chosen.crash if chosen else Crash(source=Source.NOWHERE)
     crash = replace(crash, kind=classify_crash(crash, fields))
     if exit_signal and not crash.stack:
         crash = _add_final_stack(crash, [lines for lines, is_fresh in streams if is_fresh])
     if "stack" in fields:
         crash = _add_captured_stack(crash, msgspec.convert(fields["stack"], NativeStack))
+    if chosen and chosen.is_local and _has_other_cause(suspects, fields):
+        crash = replace(crash, site=doubt_site(crash.site))
     if crash.is_identified:
         return crash
     words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
@@ -101,35 +118,38 @@ def _fits_signal(crash: Crash, exit_signal: int | None) -> bool:
     return exit_signal is None or (exit_signal in ABORT_SIGNALS and is_announcement)
 
 
-def _read_stream(lines: list[str], *, is_fresh: bool) -> Iterator[tuple[Crash, bool]]:
-    """Yields what may have ended the process, and whether a process can also outlive that."""
+def _has_other_cause(suspects: Sequence[_Suspect], fields: Mapping[str, Any]) -> bool:
+    """That is a fatal line in the other stream, or an abort outside of a panic."""
+    captured = _list_frames(msgspec.convert(fields["stack"], NativeStack)) if "stack" in fields else ()
+    if find_site(captured).startswith("in "):
+        return not any(EFFECT.search(frame.function) for frame in captured)
+    return any(each.crash.source is Source.FATAL_LINE and not EFFECT.search(each.crash.message) for each in suspects)
+
+
+def _read_stream(lines: list[str], *, is_fresh: bool) -> Iterator[_Suspect]:
     found = [(index, runtime) for runtime in RUNTIMES if (index := _find_report(runtime, lines)) is not None]
     for index, runtime in sorted(found, key=lambda each: (each[1].is_survivable(lines[each[0]]), each[0])):
         crash = _read_report(runtime, lines, index)
         is_survivable = runtime.is_survivable(lines[index])
-        yield replace(crash, source=Source.EARLIER_ERROR) if is_survivable and not is_fresh else crash, is_survivable
+        is_local = is_survivable and not runtime.has_ended_main_thread(lines[index:])
+        if is_local and (not is_fresh or has_later_error(lines, index, crash.message)):
+            crash = replace(crash, site=doubt_site(crash.site), kind=runtime.kind)
+        if is_survivable and not is_fresh:
+            crash = replace(crash, source=Source.EARLIER_ERROR)
+        yield _Suspect(crash, is_survivable, is_local)
     lines = lines[-REPORT_LINES:]
     if (index := _find_signal_report(lines)) is not None:
-        yield _read_signal_report(lines, index), False
+        yield _Suspect(_read_signal_report(lines, index), is_survivable=False)
     elif not found and (words := _read_last_words(lines)) and (is_fresh or words.source < Source.LAST_LINE):
-        yield words, True
+        yield _Suspect(words, is_survivable=True)
 
 
 def _find_report(runtime: Runtime, lines: Sequence[str]) -> int | None:
     """Returns the first that the process has not outlived. Later ones tend to be its effects."""
     for index in runtime.list_headings(lines):
-        if not (runtime.is_survivable(lines[index]) and _has_outlived(lines, index)):
+        if not (runtime.is_survivable(lines[index]) and has_outlived(lines, index)):
             return index
     return None
-
-
-def _has_outlived(lines: Sequence[str], index: int) -> bool:
-    later = (lines[other] for other in range(index + 2, len(lines)) if lines[other][:1].strip())
-    routine = list(islice(filter(has_low_level, later), MAX_LATE_LINES + 1))
-    if not routine or any(map(SHUTDOWN.search, routine)):
-        return False
-    last = next(line for line in reversed(lines) if line[:1].strip())
-    return len(routine) > MAX_LATE_LINES or (looks_like_error(last) and not SHUTDOWN.search(last))
 
 
 def _read_report(runtime: Runtime, lines: Sequence[str], index: int) -> Crash:
@@ -140,7 +160,13 @@ def _read_report(runtime: Runtime, lines: Sequence[str], index: int) -> Crash:
 
 
 def _find_signal_report(lines: Sequence[str]) -> int | None:
-    return next((index for index, line in enumerate(lines) if SIGNAL_REPORT.search(line)), None)
+    """A line with a mild level is about a handler or a child process, unless a stack follows."""
+    for index, line in enumerate(lines):
+        if SIGNAL_REPORT.search(line):
+            is_doubtful = has_low_level(line) or (is_mild(line) and has_outlived(lines, index))
+            if not is_doubtful or NATIVE.read("\n".join(lines[index : index + MAX_LATE_LINES])).stack:
+                return index
+    return None
 
 
 def _read_signal_report(lines: Sequence[str], index: int) -> Crash:
@@ -160,13 +186,12 @@ def _read_last_words(lines: Sequence[str]) -> Crash | None:
     index, words = found
     crash = _read_adjacent_stack(lines, plain, index)
     is_routine = words.source >= Source.EARLIER_ERROR and NETWORK_ERROR.search(words.quote)
-    later = list_notable_lines(plain[index + 2 :])
-    is_doubtful = is_routine or (len(later) > MAX_MESSAGE_LINES and not any(map(SHUTDOWN.search, later)))
+    is_doubtful = is_routine or may_have_outlived(plain, index)
     return replace(
         crash,
         message=shorten_for_quoting(crash.message) or words.quote,
         gist=crash.gist or tuple(filter(None, (words.message, words.sequel))),
-        site=doubt_site(crash.site) if is_doubtful or _has_outlived(lines, index) else crash.site,
+        site=doubt_site(crash.site) if is_doubtful else crash.site,
         source=words.source,
     )
 
@@ -205,8 +230,8 @@ def _add_final_stack(crash: Crash, streams: Sequence[Sequence[str]]) -> Crash:
     return crash
 
 
-def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
-    stack = tuple(
+def _list_frames(captured: NativeStack) -> tuple[Frame, ...]:
+    return tuple(
         make_frame(
             each.function or "",
             each.module,
@@ -215,10 +240,16 @@ def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
         )
         for each in captured.frames
     )
+
+
+def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
+    stack = _list_frames(captured)
     site = find_site(stack, is_overflow=len(stack) >= MAX_FRAMES and crash.kind is CrashKind.MEMORY_ERROR)
-    if crash.is_identified or not site:
+    adds_caller = len(crash.stack) == 1 and site.startswith(f"{crash.site} from ")
+    if (crash.is_identified and not adds_caller) or not site:
         return crash if len(crash.stack) > 1 or not stack else replace(crash, stack=stack)
     builds = (each.build_id for each, frame in zip(captured.frames, stack, strict=True) if frame.place in site)
     if "+0x" in site and (build_id := next(filter(None, builds), None)):
         site += f" (build {build_id[:BUILD_ID_DIGITS]})"
-    return replace(crash, stack=stack, site=site)
+    is_warning = crash.source >= Source.LAST_ERROR and is_mild(crash.message)
+    return replace(crash, stack=stack, site=site, gist=() if is_warning else crash.gist)

@@ -41,7 +41,8 @@ def find_site(stack: Sequence[Frame], *, is_overflow: bool = False) -> str:
     own = next((frame for frame in frames if not _may_be_shared(frame)), first)
     # The frame before the caller is its direct callee, which differs if two wrongly suspected helpers share a third.
     names = dict.fromkeys(map(_name, (first, frames[max(0, frames.index(own) - 1)], own)))
-    return f"{'in' if first.function and own.function else 'at'} {' from '.join(names)}" if all(names) else ""
+    is_certain = first.function and own.function and not HELPER.fullmatch(own.function)
+    return f"{'in' if is_certain else 'at'} {' from '.join(names)}" if all(names) else ""
 
 
 def doubt_site(site: str) -> str:

@@ -81,7 +81,7 @@ CURRENT_NAMES = {
     "thread # panicked at # no entry": "panic no entry/in src a.rs",
     "Exception in thread # EOFException in Log.read": "EOFException/in Log.read",
     "ERROR AddressSanitizer SEGV in cut": "AddressSanitizer SEGV/in cut",
-    "ERROR sync failed EOFException": "EOFException/in C.d",
+    "ERROR sync failed EOFException": "EOFException/at C.d",  # The node went on working after it.
     "signal 6/SIGSEGV/in kv Get": "signal 6/SIGSEGV/in kv::Get",
 }
 

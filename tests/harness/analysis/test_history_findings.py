@@ -260,7 +260,7 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
 def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: float, signature: str) -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
-    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {})]
+    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
@@ -277,7 +277,7 @@ def test_crash_between_the_old_value_and_the_lost_update_does_not_count(
         else:
             f, request, response = "get", {"key": "k"}, {"entries": [["k", event["value"], None]]}
         event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
-    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {})]
+    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 

@@ -127,3 +127,8 @@ def test_offset_tells_crashes_apart_only_within_one_build(tmp_path):
     a, b = ([make_result_with_findings(Plan(), each)] for each in (first, rebuilt))
     assert Excess(BuildFailures(b), BuildFailures(a)).failures == []
     assert BisectedFailure(identify(first)).count_runs(b) == (1, 0)
+
+
+def test_mark_of_release_1_1_does_not_cover_what_only_starts_with_its_name_today(tmp_path):
+    write_old_mark(tmp_path, "exit/panic no route", EVIDENCE_OF_1_1)
+    assert run_night(tmp_path, judge_crash("thread 'main' panicked at src/net.rs:4:5:\nno route\n", 101)) == ["new"]

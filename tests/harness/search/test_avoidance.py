@@ -135,8 +135,8 @@ def test_nights_with_the_same_seed_do_not_avoid_a_condition_for_ever(seed):
     assert not steer_plan(replace(PLAN, seed=seed), history, [Failure(LOSS, POWER)], {}).avoided
 
 
-def test_a_crash_with_its_own_message_is_one_failure_under_all_conditions():
-    crash = "exit/signal 6/the log is torn"
+def test_an_identified_crash_is_one_failure_under_all_conditions():
+    crash = "exit/signal 6/the log is torn/in load"
     history = search([Failure(crash, POWER)], range(12))
     search([Failure(crash, KILL)], range(12, 15), history=history)
     assert len(list(learn_failures(history.observations))) == 1

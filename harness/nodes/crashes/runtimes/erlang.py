@@ -7,6 +7,7 @@ import re
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
 from splitbrain.harness.nodes.crashes.site import find_site
+from splitbrain.harness.util.secrets.masking import mask_strong_secrets
 
 # A frame is a term, such as {kv_log,load,2,[{file,"kv_log.erl"},{line,41}]}, or formatted, as kv_log:load/2.
 TERM_FRAME = re.compile(
@@ -31,7 +32,7 @@ def read(text: str) -> Crash:
     start = next((start for start in starts if TERM_FRAME.match(text, start)), None)
     if start is not None:
         matches = match_stack(TERM_FRAME, text[start:], within_lines=0)
-        gist = [" ".join(ATOM.findall(_find_last_term(text[:start]))[:MAX_GIST_ATOMS])]
+        gist = [" ".join(ATOM.findall(mask_strong_secrets(_find_last_term(text[:start])))[:MAX_GIST_ATOMS])]
     else:
         matches = match_stack(FORMATTED_FRAME, text, within_lines=12)
         gist = re.findall(r"exception (?:error|exit|throw): [a-z_ ]*(?:\{\w+(?:,[a-z_]+)?\}?)?", text)[:1]

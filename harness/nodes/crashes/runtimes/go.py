@@ -6,11 +6,11 @@ import re
 
 from splitbrain.harness.nodes.crashes.record import Crash, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
-from splitbrain.harness.nodes.crashes.site import find_site
+from splitbrain.harness.nodes.crashes.site import doubt_site, find_site
 
-HEADING = re.compile(r"^(panic|fatal error): |^SIG(SEGV|BUS|ABRT|ILL|FPE): ")
+HEADING = re.compile(r"^(panic|fatal error|SIG(SEGV|BUS|ABRT|ILL|FPE)): ")
 WITH_STACK = r".*\n(?:.*\n){0,20}?(?:goroutine \d+ |runtime stack:)"
-GOROUTINE = re.compile(r"(?m)^goroutine [1-9]\d* .*\[")
+GOROUTINE = re.compile(r"(?m)^goroutine [1-9]\d* .*?\[(?P<state>\w+)")
 FRAME = re.compile(r"(?m)^ *(?P<name>[\w.~%/-][^\s\"]*?)(?:\([^()\n]*\))?\n\s+(?P<file>\S+\.(?:go|s):\d+).*")
 STANDARD_PACKAGE = re.compile(
     r"(archive|bufio|bytes|cmp|compress|container|context|crypto|database|encoding|errors|fmt|hash|internal|io|iter|log"
@@ -26,7 +26,9 @@ def read(text: str) -> Crash:
     goroutine = GOROUTINE.search(text) if HEADING.match(text) else None
     matches = match_stack(FRAME, text[goroutine.start() if goroutine else 0 :], within_lines=4)
     stack = tuple(_make_frame(match["name"], match["file"]) for match in matches)
-    return Crash(stack=stack, site=find_site(stack, is_overflow=text.startswith("fatal error: stack overflow")))
+    site = find_site(stack, is_overflow=text.startswith("fatal error: stack overflow"))
+    # After a deadlock or a crash in C, the first goroutine only waits.
+    return Crash(stack=stack, site=doubt_site(site) if goroutine and goroutine["state"] != "running" else site)
 
 
 def _make_frame(name: str, file: str) -> Frame:

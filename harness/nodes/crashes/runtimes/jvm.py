@@ -16,6 +16,7 @@ UNCAUGHT_BUGS = (
     rf"{BUGS}|\w*IndexOutOfBoundsException|ArithmeticException|NegativeArraySizeException|StackOverflowError"
 )
 
+HEADING = re.compile(r"^Exception in thread \"main\"")
 TRACE = re.compile(r"(?:.*\n){1,4}?(?:[ \t]+at .*\n)(?:[ \t].*\n|Caused by: (?:.*\n){1,4}?(?=[ \t]))*")
 EXCEPTION = re.compile(r"(?m)(?:^|(?<=\" ))(?:\w+\.)+[A-Z][\w$]*(?:: .*|$)|\b(?:\w+\.)+[\w$]*(?:Exception|Error)\b.*")
 FRAME = re.compile(
@@ -24,6 +25,10 @@ FRAME = re.compile(
 STANDARD = re.compile(
     r"(javax?|jdk|sun|com\.sun|scala|kotlinx?|clojure|org\.slf4j|ch\.qos|org\.apache\.(log4j|logging|commons)"
     r"|com\.google\.(common|protobuf)|io\.netty)\."
+)
+DEPENDENCY = re.compile(
+    r"(org\.(rocksdb|agrona|lmdbjava|mapdb|xerial|jctools|eclipse|springframework)|io\.(grpc|vertx)|it\.unimi"
+    r"|com\.(google|fasterxml|esotericsoftware|lmax|sleepycat))\."
 )
 GENERATED = re.compile(r"(?<=\.)(lambda|\$anonfun)\$|\$\d+|__\d+")
 
@@ -42,11 +47,12 @@ def read(text: str) -> Crash:
 
 def _make_frame(match: re.Match[str]) -> Frame:
     function = ".".join(GENERATED.sub("", match["name"]).split(".")[-2:])
-    return Frame(function, match["file"], choose_origin(runtime=STANDARD.match(match["name"])))
+    origin = choose_origin(runtime=STANDARD.match(match["name"]), library=DEPENDENCY.match(match["name"]))
+    return Frame(function, match["file"], origin)
 
 
 JVM = Runtime(
-    re.compile(r"^Exception in thread \"main\""),
+    HEADING,
     read,
     patterns=(
         LogPattern(b"java.lang.", LOGGED_BUG),
@@ -56,6 +62,7 @@ JVM = Runtime(
             rf"Exception in thread \".*\" (?P<error>java\.\w+\.(?:{UNCAUGHT_BUGS})\b.*)\n\s+at ",
         ),
     ),
-    survivable=re.compile("Exception"),
+    survivable=HEADING,
+    main_thread=HEADING,
     bugs=re.compile(rf"^Exception in thread .*\bjava\.\w+\.({UNCAUGHT_BUGS})\b"),
 )

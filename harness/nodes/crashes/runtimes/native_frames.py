@@ -19,6 +19,7 @@ RUNTIME_FUNCTION = re.compile(
     r"|(_start|start_thread|clone3?|c?free|(m|c|re)alloc|malloc_\w+|je_\w+|pthread_\w+|mem(cpy|move|set|cmp|chr)"
     r"|strn?(len|cmp|cpy|cat|chr|dup)|v?[fs]?n?printf)$"
 )
+SYSTEM_LIBRARY = re.compile(r"(/usr)?/lib(64)?/([\w-]+-linux-\w+/)?lib[^/]*$")
 SYSTEM_HEADER = re.compile(r"/include/(c\+\+|\S*bits)/")
 RAISER = re.compile(
     r"(_+GI_+)?(abort|raise|gsignal|killpg|__restore_rt|__sigaction|__kernel_rt_sigreturn|__cxa_throw)$"
@@ -28,6 +29,7 @@ COMPILER_SUFFIX = re.compile(r" ?\[(clone|abi:)[^\]]*\]|\.(cold|part|isra|constp
 
 
 def make_frame(symbol: str, module: str = "", offset: str = "", file: str = "") -> Frame:
+    is_library = SYSTEM_LIBRARY.match(module)
     module = module.rpartition("/")[2]
     place = file if symbol and file else "+".join(filter(None, (module, offset)))
     symbol = _demangle(symbol)
@@ -40,7 +42,8 @@ def make_frame(symbol: str, module: str = "", offset: str = "", file: str = "") 
         or SYSTEM_HEADER.search(file)
         or not (function or place)
     )
-    return Frame(function, place, choose_origin(raiser=RAISER.match(function), runtime=is_runtime))
+    origin = choose_origin(raiser=RAISER.match(function), runtime=is_runtime, library=is_library)
+    return Frame(function, place, origin)
 
 
 def _demangle(symbol: str) -> str:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from splitbrain.harness.nodes.crashes.last_words import list_notable_lines
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
 from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_site, find_site
+from splitbrain.harness.nodes.crashes.survival import STOPPING
 from splitbrain.harness.nodes.error_lines import looks_like_error
 
 BUGS = (
@@ -24,6 +26,7 @@ TRACEBACK_OF_BUG = rf"(?:{STACK}\S.*{CHAIN})*?(?P<stack>{STACK})(?P<error>{ERROR
 MAX_MESSAGE_LINES = 3
 FATAL_ERROR = "Fatal Python error: "
 TRACEBACK = re.compile(rf"(?:.*\n){{0,2}}?.*(?P<stack>{STACK})(?P<error>\S.*)(?:(?:\n.+){{0,9}}?(?P<link>{CHAIN}))?")
+FINALIZATION = re.compile(r"^Exception ignored |Task was destroyed but|^sys:1: ")
 GROUP_MEMBER = re.compile(r"(?m)^( +\| )Traceback .*\n(?:\1.*\n?)+")
 FRAME = re.compile(r'(?m)^  File "(?P<file>.*)", line (?P<line>\d+),? in (?P<name>\S+)')
 DEPENDENCY = re.compile(r"/(site|dist)-packages/")
@@ -65,10 +68,16 @@ class _Python(Runtime):
         headings = super().list_headings(lines)
         if not headings or lines[headings[-1]].startswith(FATAL_ERROR):
             return headings[-1:]
-        after_error = [line for line in lines[headings[-1] + 1 :] if line[:1].strip()][1:]
-        if len(after_error) > MAX_MESSAGE_LINES or any(
-            looks_like_error(line) or "----" in line for line in after_error
-        ):
+        uncaught = [index for index in headings if self.has_ended_main_thread(lines[index : index + 2])]
+        tail = range(uncaught[-1], len(lines)) if uncaught else ()
+        end = next((index for index in tail if FINALIZATION.search(lines[index])), len(lines))
+        headings = [index for index in headings if index < end]
+        later = [line for line in lines[headings[-1] + 1 : end] if line[:1].strip()][1:]
+        if headings[-1] in uncaught:  # Its message may have several lines.
+            has_ended = len(later) <= MAX_MESSAGE_LINES and not any(map(looks_like_error, later))
+        else:
+            has_ended = not list_notable_lines(later) and all(map(STOPPING.search, later[:1]))
+        if not has_ended:
             return []
         return [index for index in headings if not re.match(CHAIN, f"\n\n{lines[max(0, index - 2)]}\n\n")][-1:]
 
@@ -82,6 +91,7 @@ PYTHON = _Python(
         LogPattern(FATAL_ERROR.encode(), FATAL_ERROR),
     ),
     survivable=re.compile("Traceback"),
+    main_thread=re.compile(r"call last\):\n.*, in (<module>|_run_module_as_main)"),
     bugs=re.compile(rf"^({BUGS})\b"),
     kind=CrashKind.DELIBERATE_EXIT,
 )

@@ -37,6 +37,7 @@ class Runtime:
     kind: CrashKind = CrashKind.ABORT  # of other reports
     max_lines: int = 2000  # how far from the end of the output a report may start
     survivable: re.Pattern[str] | None = None  # the headings of reports that may end only a thread
+    main_thread: re.Pattern[str] | None = None  # found in such a report if the error has ended the main thread
 
     def list_headings(self, lines: Sequence[str]) -> list[int]:
         indexes = range(max(0, len(lines) - self.max_lines), len(lines))
@@ -44,6 +45,9 @@ class Runtime:
 
     def is_survivable(self, heading: str) -> bool:
         return bool(self.survivable and self.survivable.search(heading))
+
+    def has_ended_main_thread(self, lines: Sequence[str]) -> bool:
+        return bool(self.main_thread and self.main_thread.search("\n".join(lines)))
 
 
 def match_stack(frame: re.Pattern[str], text: str, within_lines: int) -> Iterator[re.Match[str]]:

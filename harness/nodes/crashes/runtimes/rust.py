@@ -32,6 +32,7 @@ STOCK_MESSAGE = re.compile(
     rf"(?!assertion failed: [^`])({BUGS})|called `|explicit panic|not (yet )?implemented|(range|slice|byte) .*index"
     r"|\w+ index \(is |.*slice length|.*overflow|no entry found|.*already \w* ?borrowed|mid > len|Box<"
 )
+ROOT_CAUSE = re.compile(r"\n\nCaused by:(?:\n +(?:\d+: )?(.*))+")
 FRAME = re.compile(r"(?m)^ +\d+: +(?:0x\w+ - )?(?P<name>\S+|.*::.*)$(?:\n +at (?P<file>\S+))?")
 BACKTRACE = re.compile(r"(?m)^stack backtrace:\n(?: .*\n?)*")
 RAISER = re.compile(r"rust_begin_unwind|rust_panic|^core::panicking::|^std::panicking::(begin_panic|panic_with_hook)")
@@ -59,11 +60,13 @@ def read(text: str) -> Crash:
         return Crash(stack=stack, site=site)
     file = _shorten_path(panic["file"])
     if not site:
-        is_shared = STOCK_MESSAGE.match(panic["message"]) or re.search(r"^/rustc/|^library/|/registry/", panic["file"])
+        is_foreign = panic["file"].startswith(("/rustc/", "library/")) or DEPENDENCY.search(panic["file"])
+        is_shared = is_foreign or STOCK_MESSAGE.match(panic["message"])
         site = f"{'at' if is_shared else 'in'} {file}"
     elif not any(frame.place for frame in stack if frame.origin is Origin.STORE):
         site += f", {file}"  # Without debug information, a frame stands for all that was inlined into it.
-    return Crash(gist=(f"panic: {panic['message']}",), stack=stack, site=site)
+    cause = ROOT_CAUSE.match(text, panic.end("message"))
+    return Crash(gist=(f"panic: {panic['message']}", *(cause.groups() if cause else ())), stack=stack, site=site)
 
 
 def make_frame(symbol: str, place: str) -> Frame:
@@ -92,5 +95,6 @@ RUST = Runtime(
         LogPattern(b" panicked at ", rf"(?P<error>{PANICKED}.*)", may_be_deliberate=True),
     ),
     survivable=re.compile("panicked"),
+    main_thread=re.compile("thread 'main' "),
     bugs=re.compile(rf" panicked at .*({BUGS})"),
 )

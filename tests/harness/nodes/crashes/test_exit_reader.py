@@ -7,7 +7,7 @@ import pytest
 from splitbrain.harness.diagnosis.failure import identify, needs_conditions
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from tests.support.harness.crash_logs.recorder import HERE, read_logs
-from tests.support.harness.scripted_run import capture_stack, judge_crash
+from tests.support.harness.scripted_run import ScriptedRun, capture_stack, judge_crash
 
 FILES = sorted([*HERE.glob("logs/*.txt"), *HERE.glob("layouts/*.txt")])
 SIGNATURES = json.loads((HERE / "signatures.json").read_text())  # Those under "1.1" were computed by that release.
@@ -75,3 +75,99 @@ def test_panic_that_a_process_has_outlived_does_not_name_its_exit(later, status,
 def test_silent_crash_quotes_no_routine_line_and_says_why_it_has_no_stack():
     finding = judge_crash("INFO started\n", -11, stack={"frames": [], "missing": "it was turned off"})
     assert finding.lines[1:3] == ["it logged no reason", "no stack: it was turned off"]
+
+
+WORK = "INFO compaction done\n"
+BACKTRACE = "stack backtrace:\n   0: rust_begin_unwind\n   1: kv::send\n             at ./src/net.rs:4:5\n"
+UNWRAP = "thread 'main' panicked at src/net.rs:4:5:\ncalled `Result::unwrap()` on an `Err` value: "
+HANDLED = 'Traceback (most recent call last):\n  File "kv.py", line 3, in handle\n'
+UNCAUGHT = HANDLED.replace("\n", '\n  File "kv.py", line 9, in <module>\n', 1)
+LOGGED = "ERROR Cannot register\njavax.management.JMException: kv\n\tat org.kv.Jmx.register(Jmx.java:4)\n"
+WAITING = "\n\ngoroutine 1 [chan receive]:\nmain.main()\n\t/src/kv.go:4 +0x1\n"
+
+
+def make_output(*texts, is_fresh=True):
+    return [{"lines": text.splitlines(), "is_fresh": is_fresh} for text in texts]
+
+
+@pytest.mark.parametrize(
+    "output, fields",
+    [
+        (make_output(f"{HANDLED}ValueError: bad request\nthe term went back"), {}),
+        (make_output(f"{HANDLED}ValueError: bad request", "CRITICAL the term went back"), {}),
+        (make_output(f"{HANDLED}ValueError: bad request", is_fresh=False), {}),
+        (make_output(RUST_PANIC + BACKTRACE, is_fresh=False), {}),
+        (make_output(f"{RUST_PANIC}{BACKTRACE}Error: the term went back"), {}),
+        (make_output(f"{RUST_PANIC}{BACKTRACE}INFO connection closed\n{WORK * 50}"), {}),
+        (make_output(RUST_PANIC + BACKTRACE), {"code": -6, "stack": capture_stack("abort", "flush")}),
+        (make_output(RUST_PANIC.replace("src/", "/cargo/git/checkouts/raft/src/")), {}),
+        (make_output(f"{LOGGED}{WORK}ERROR the term went back, exiting"), {}),
+        (make_output(f"{LOGGED}{WORK}WARN the term went back"), {}),
+        (make_output(f"SIGSEGV: segmentation violation{WAITING}"), {}),
+        (make_output("kv: a.c:12: must: Assertion `rc == 0' failed."), {"code": -6}),
+    ],
+)
+def test_stack_that_may_not_be_the_bugs_does_not_identify_it(output, fields):
+    assert not read_crash({"code": 1, "output": output, **fields}).is_identified
+
+
+@pytest.mark.parametrize(
+    "output, site",
+    [
+        (make_output(f"{HANDLED}KeyError: 1\nINFO shutting down"), "in kv.handle"),
+        (make_output(f"{UNCAUGHT}KeyError: 1", is_fresh=False), "in kv.handle"),
+        (make_output(f"{UNCAUGHT}KeyError: 1\nERROR:asyncio:Task was destroyed but it is pending!"), "in kv.handle"),
+        (make_output(f"{RUST_PANIC}{BACKTRACE}Error: task 4 panicked"), "in kv::send"),
+        (make_output(f"{LOGGED}{WORK}ERROR Exiting JVM with code 1"), "in Jmx.register"),
+        (make_output(LOGGED.replace("\t", "\tat org.agrona.Buf.get(Buf.java:9)\n\t")), "in Buf.get from Jmx.register"),
+    ],
+)
+def test_error_that_ends_a_process_identifies_its_bug(output, site):
+    assert read_crash({"code": 1, "output": output}).site == site
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        UNWRAP + "StorageError { index: 4, source: REASON }\n" + BACKTRACE,
+        f"{UNWRAP}the server failed\n\nCaused by:\n    0: in the log\n    1: REASON\n{BACKTRACE}",
+        f"WARN health check failed for n2\n{WORK}ERROR REASON\n",
+        f"INFO installed a handler for signal SIGSEGV\n{WORK}FATAL REASON\n",
+        f"WARN a worker received signal 11\n{WORK * 50}FATAL REASON\n",
+        "F240501 10:00:00.1 12 kv/x.go:4 [n1] 5  REASON\nF240501 10:00:00.1 12 kv/x.go:4 [n1] 5 !goroutine 1\n",
+    ],
+)
+def test_signature_has_the_reason(text):
+    assert "Truncated" in judge_crash(text.replace("REASON", "Truncated"), 1).part
+
+
+def test_warning_before_a_silent_abort_is_no_part_of_its_name():
+    assert judge_crash("WARN slow disk\n", -6, stack=capture_stack("abort", "flush")).part == "signal 6/in flush"
+
+
+def test_assertion_in_a_system_library_is_one_finding_named_with_its_caller(tmp_path):
+    stack, run = capture_stack("uv_close", "drop_peer"), ScriptedRun(tmp_path)
+    stack["frames"][0]["module"] = "/usr/lib/libuv.so.1"
+    run.exit_node("n1", 1, "kv: core.c:12: uv_close: Assertion `open' failed.\n", crashed=True, code=-6, stack=stack)
+    (finding,) = run.analyze_findings()
+    assert finding.part.endswith("in uv_close from drop_peer")
+
+
+@pytest.mark.parametrize(
+    "text, is_serving, is_bug",
+    [
+        (f"{HANDLED}KeyError: 1\nclock skew too large, exiting\n", True, False),
+        (f"INFO installed a handler for signal SIGSEGV\n{WORK}FATAL skew too large\n", True, False),
+        (f"{HANDLED}AssertionError: term\nERROR a task is pending\n{WORK * 6}", True, True),
+        (f"{HANDLED}AssertionError\ncannot reach any peer\n", False, False),
+        ("WARN type assertion failed, using the default\nERROR cannot join: timed out\n", False, False),
+        ("ERROR Health Check failed: connection refused\n", False, False),
+        ('{"s":"F","msg":"Fatal assertion","error":"HostUnreachable: failed to connect"}\n', False, False),
+    ],
+)
+def test_only_a_bug_voids_the_excuse_of_a_start_or_a_clock(tmp_path, text, is_serving, is_bug):
+    run = ScriptedRun(tmp_path)
+    if is_serving:
+        run.add_fault("clock", "n1", 0, 5)
+    run.exit_node("n1", 1, text, crashed=is_serving, code=1)
+    assert bool(run.analyze_findings()) == is_bug
