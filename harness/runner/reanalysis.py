@@ -21,6 +21,7 @@ from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.run_dir import LEFT_OUT_FILE
 from splitbrain.harness.runner.analyzed_run import join_analysis
+from splitbrain.harness.runner.result_masking import MASKING_CAVEAT
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -52,7 +53,9 @@ def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _:
     register_user_workloads(log.plan)
     if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
         resolve_plan(log.plan)
-    current = join_analysis(folder, stored.metadata, log, analyze_run(log, print_message))
+    analysis = analyze_run(log, print_message)
+    analysis.caveats += [line for line in stored.metadata.get("caveats", ()) if line.startswith(MASKING_CAVEAT)]
+    current = join_analysis(folder, stored.metadata, log, analysis)
     return Reanalysis(stored, current, list(_list_gaps(folder, log)))
 
 

@@ -13,6 +13,8 @@ from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
 
+MASKING_CAVEAT = "a secret was overwritten after the analysis, so checksums may fail in"
+
 
 def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> None:
     """Also adds a caveat if masking has changed data files that the run keeps."""
@@ -22,9 +24,7 @@ def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> No
         replace(crash, message=mask_secrets(crash.message)) for crash in analysis.excused_crashes
     ]
     if masked_data_files and analysis.outcome != Outcome.PASS:
-        analysis.caveats.append(
-            f"a secret was overwritten after the analysis, so checksums may fail in {', '.join(masked_data_files)}"
-        )
+        analysis.caveats.append(f"{MASKING_CAVEAT} {', '.join(masked_data_files)}")
 
 
 def mask_run_log(log: RunLog) -> RunLog:

@@ -88,6 +88,7 @@ def test_a_declared_choice_is_no_secret(run, tmp_path):
     settings = ("--set", f"password={PASSWORD}", "--set", "starts=false", "--set", "token=b")
     output = run("run", *OPTIONS, "--skip-adapter-check", *settings, status=4)
     assert "SECRET_TOKEN" not in output + (tmp_path / "results/latest/run.json").read_text()
+    assert "-caveat" not in run("report", "results/latest", "--reanalyze", status=4)
 
 
 @pytest.mark.thorough
