@@ -1,7 +1,7 @@
 """Plays nights of scripted runs through the real steering, judging and marking, and counts wrong exit statuses.
 
 After a red night, the user marks its failures by their ids, and once a week with `all`. After the last night, each
-change of the store gets one night of its own. There are no experiments, and a long night is steered every 24 runs.
+change of the store gets one night of its own. There are no experiments, and a night is steered only a few times.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.observations import MAX_EARLIER_NIGHTS, TargetObservations, collect_observations
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
@@ -68,7 +69,8 @@ class Project:
             has_verdict = rng.random() > NO_VERDICT_RATE
             struck = (bug.strike(conditions, schedule, rng, factors[bug.signature]) for bug in bugs if has_verdict)
             seen = {each.failure.signature: each for each in struck if each}
-            observation = Observation(str(rng.random()), conditions, tuple(seen.values()), has_verdict)
+            name, avoided = str(rng.random()), avoidance.collect_avoided(plan)
+            observation = Observation(name, conditions, tuple(seen.values()), has_verdict, avoided=avoided)
             outcome = Outcome.VIOLATION if seen else Outcome.PASS if has_verdict else Outcome.INFRASTRUCTURE
             row = SeedResult(number, outcome, (1, 0, 0), PLAN.seconds, reasons=(*seen, outcome), signatures=tuple(seen))
             record = replace(RECORD, outcome=outcome, observation=observation)
@@ -86,11 +88,12 @@ class Project:
         for group in summarize_failure_groups(report):
             marker.mark_group(group, TriageStatus.KNOWN, is_named=group.status != GroupStatus.KNOWN)
         marker.narrow_marks(include_unmarked=True)
+        marker.learn_rates(collect_samples(report.results))
         self.known = list(marker.entries.values())
 
     def _steer_runs(self, rng: Random) -> Iterator[Plan]:
         marks, first_seed = Target.of(PLAN).list_known_failures(self.known), 3 * rng.randrange(2**28)
-        width, repeats = (6, 4) if self.cell.count > 100 else (3, 1)
+        width, repeats = (9, 14) if self.cell.count > 100 else (10, 1)
         for start in range(0, self.cell.count, width * repeats):
             learned, plans = list(learn_failures(self.history.observations)), []
             with patch.object(avoidance, "learn_failures", lambda _, learned=learned: learned):
@@ -148,7 +151,7 @@ def _cache_by_steering(function: Callable[..., Any]) -> Callable[..., Any]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, nargs="+", default=[20, 500], help="in a night; default: %(default)s")
-    parser.add_argument("--nights", type=int, default=60, help="for each store; default: %(default)s")
+    parser.add_argument("--nights", type=int, default=30, help="for each store; default: %(default)s")
     parser.add_argument("--stores", type=int, default=12, help="default: %(default)s")
     parser.add_argument("--seed", type=int, default=1000, help="of the first store; default: %(default)s")
     arguments = parser.parse_args()

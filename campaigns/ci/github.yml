@@ -30,9 +30,12 @@ jobs:
       # EDIT: build or install your store here.
 
       # With the findings of earlier nights, the summary shows since when a failure exists, and which ones are gone.
+      # With the search history, chaos continues where it stopped.
       - uses: actions/cache/restore@v5
         with:
-          path: results/*-20*Z*/findings.json
+          path: |
+            results/*-20*Z*/findings.json
+            results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: splitbrain-
 
@@ -42,10 +45,15 @@ jobs:
       - uses: actions/cache/save@v5
         if: always()
         with:
-          path: results/*-20*Z*/findings.json
+          path: |
+            results/*-20*Z*/findings.json
+            results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
+      - name: Pack the results # An artifact cannot have file names with a colon.
+        if: always()
+        run: tar -czf results.tar.gz results
       - uses: actions/upload-artifact@v6
         if: always()
         with:
           name: splitbrain
-          path: results/
+          path: results.tar.gz

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -74,6 +75,7 @@ def run_campaign(
         ClusterError: A build cannot be used, for example because git is missing or the build is incompatible.
         ResultsWriteError: The results cannot be written.
     """
+    began = time.monotonic()
     _warn_about_referenced_files(campaign, file, progress)
     cells = expand_campaign(campaign, file, campaign.name)
     # Comparisons between builds run at the end of the campaign. Validate their settings now, so that a mistake does not
@@ -93,7 +95,7 @@ def run_campaign(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
             dispatcher = JobDispatcher(campaign, folder, metadata, pool, progress, with_experiments=with_experiments)
-            report = dispatcher.run_all_jobs()
+            report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
             if report.ended:
                 shrink_new_failures(report, progress)
                 report = _run_comparisons(report, progress)

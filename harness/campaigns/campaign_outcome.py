@@ -32,8 +32,11 @@ from splitbrain.harness.campaigns.observations import (
     read_earlier_observations,
 )
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.rates import Rise, find_rises
+from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
+from splitbrain.harness.campaigns.tolerance import count_tolerated_runs
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
@@ -75,6 +78,15 @@ class CampaignReport(msgspec.Struct, frozen=True):
     missing_clusters: tuple[str, ...] = ()
     # The results of the comparisons with baseline builds, in the same order as the configurations that requested them.
     compared: tuple[Comparison, ...] = ()
+    tolerate: int | str | None = None
+
+    @property
+    def rises(self) -> list[Rise]:
+        return list(find_rises(self.known, collect_samples(self.results)))
+
+    @property
+    def tolerated_runs(self) -> dict[int, int]:
+        return count_tolerated_runs(self.results, self.tolerate)
 
     @property
     def comparisons(self) -> list[CellComparison]:
@@ -96,12 +108,20 @@ class CampaignReport(msgspec.Struct, frozen=True):
     def outcome(self) -> Outcome:
         """Returns the worst outcome, ignoring known failures. An incomplete campaign is at best inconclusive."""
         outcomes = [comparison.outcome for comparison in self.compared]
-        for cell_index, (tally, cell) in enumerate(zip(self.results.tallies, self.metadata.cells, strict=True)):
-            if tally.run_count:
-                outcomes.append(tally.decide_outcome(cell, self.find_known_signatures(cell_index)))
+        outcomes += (self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count)
+        if self.rises:
+            outcomes.append(Outcome.VIOLATION)
         if not self.ended or self.missing_clusters:
             outcomes.append(Outcome.INCONCLUSIVE)
         return worst_outcome(outcomes)
+
+    def decide_cell(self, cell_index: int) -> Outcome:
+        tally = self.results.tallies[cell_index]
+        if tally.violations.keys() - self.find_known_signatures(cell_index):
+            return Outcome.VIOLATION
+        if cell_index in self.tolerated_runs:
+            return Outcome.PASS
+        return Outcome.INFRASTRUCTURE if tally.outcomes[Outcome.INFRASTRUCTURE] else Outcome.INCONCLUSIVE
 
     def find_known_signatures(self, cell_index: int) -> set[str]:
         """Returns the signatures whose sightings in this cell are all known."""
@@ -131,11 +151,11 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
     """
     earlier_campaigns = list(read_earlier_campaign_summaries(report.folder, report.metadata.campaign))
     nights = report.gather_observations() if report.groups else []
-    summaries = []
+    samples, summaries = collect_samples(report.results), []
     for group in report.groups:
         evidence = learn_from_nights(group.signatures, nights)
         lines = [support.describe() for support in evidence.needed]
-        summary = judge_group(_summarize_group(report, group, earlier_campaigns, lines), report.known)
+        summary = judge_group(_summarize_group(report, group, earlier_campaigns, lines), report.known, samples)
         summaries.append(replace(summary, needs=evidence.conditions, evidence=lines))
     summaries = add_covered_crashes(summaries, earlier_campaigns, report.known)
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))

@@ -98,6 +98,7 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     timeout: str = ""  # A run is killed after this duration. By default, the timeout depends on the run's length.
     stop_after: NonNegativeInt = 0  # The campaign stops after this many violations in total. 0 means no limit.
     keep: Retention = Retention()
+    tolerate: NonNegativeInt | str | None = None  # runs without a verdict; see `tolerance.py`
 
 
 def parse_duration_seconds(text: str, option: str) -> float:
@@ -133,6 +134,8 @@ def read_campaign(path: Path) -> Campaign:
         raise UsageError(f"{path}: the name {campaign.name!r} must be letters, digits, dots, dashes and underscores")
     parse_duration_seconds(campaign.time, f"{path}: time")
     parse_duration_seconds(campaign.timeout, f"{path}: timeout")
+    if isinstance(campaign.tolerate, str) and not re.fullmatch(r"(100|\d\d?(\.\d+)?) ?%", campaign.tolerate):
+        raise UsageError(f'{path}: tolerate must be a number of runs or a share like "5%", not {campaign.tolerate!r}')
     for matrix in campaign.matrix:
         parse_duration_seconds(matrix.budget, f"{path}: budget")
     return campaign

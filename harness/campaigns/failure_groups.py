@@ -20,6 +20,7 @@ from splitbrain.harness.analysis.legacy_results import (
 )
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
 from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.rates import Sample, find_rises, list_setups_without_rate
 from splitbrain.harness.campaigns.sightings import (
     GroupStatus,
     Target,
@@ -99,7 +100,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     sightings: list[TargetSighting] = []  # the distinct ones, the example's first
     needs: ConditionSet = ConditionSet()
     evidence: list[str] = []  # for `needs`
-    differences: list[str] = []  # from the marks that have its anomaly, but do not cover it
+    differences: list[str] = []  # from the marks that have its anomaly, but do not cover it or its rate
     warnings: list[str] = []  # about the marks that cover it
     last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
 
@@ -176,9 +177,12 @@ def _infer_sightings(group: GroupSummary) -> Iterator[TargetSighting]:
         yield Target(build, prefix, omit_secret_settings(settings)).make_sighting(name, None)
 
 
-def judge_group(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
+def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Sequence[Sample] = ()) -> GroupSummary:
     """Returns the group with all that depends on the marks."""
-    notes = (entry.note for sighting in group.sightings for entry in sighting.find_entries(known))
+    entries = dict.fromkeys(entry for sighting in group.sightings for entry in sighting.find_entries(known))
+    notes = (entry.note for entry in entries)
+    rises = [rise.describe() for rise in find_rises(entries, samples)]
+    status = judge_sightings(known, group.sightings)
     differences = (sighting.describe_difference(known) for sighting in group.sightings)
     warnings = []
     if unnamed := sorted({setting for each in group.sightings for setting in _list_unnamed_settings(each, known)}):
@@ -186,11 +190,16 @@ def judge_group(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSumm
             f"its mark also covers {join_with_and(unnamed)}, which it does not name, and may hide another bug there;"
             " add `settings` to its entry"
         )
+    if setups := dict.fromkeys(setup for entry in entries for setup in list_setups_without_rate(entry, samples)):
+        warnings.append(
+            f"its mark has no usual rate for these runs ({'; '.join(setups)}), so a rise would pass;"
+            f" `triage --known {group.id}` learns it"
+        )
     return replace(
         group,
-        status=judge_sightings(known, group.sightings),
+        status=GroupStatus.RISEN if rises and status == GroupStatus.KNOWN else status,
         note="; ".join(dict.fromkeys(filter(None, notes))),
-        differences=list(dict.fromkeys(filter(None, differences))),
+        differences=[*dict.fromkeys(filter(None, differences)), *rises],
         warnings=warnings,
     )
 

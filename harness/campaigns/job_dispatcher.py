@@ -76,12 +76,12 @@ class JobDispatcher:
         self._next_output_at = 0.0
         self._is_stopping = False
 
-    def run_all_jobs(self) -> CampaignReport:
+    def run_all_jobs(self, startup_seconds: float = 0.0) -> CampaignReport:
         """Runs jobs until none is left, the budget is spent, or the user interrupts the campaign."""
         with contextlib.closing(Journal(self._folder)) as self._journal:
             self._restore_finished_jobs()
             now = time.monotonic()
-            self._started_at = now - self._results.elapsed_seconds
+            self._started_at = now - self._results.elapsed_seconds - startup_seconds
             self._next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
             while self._poll_and_handle_errors():
                 pass
@@ -136,11 +136,13 @@ class JobDispatcher:
 
     def _has_reached_limit(self) -> bool:
         """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
-        campaign, budget_seconds = self._campaign, self._metadata.budget_seconds
+        campaign, budget_seconds, results = self._campaign, self._metadata.budget_seconds, self._results
+        # The next run may be of any cell, and must end in time.
+        reserved = max((records[-1].wall_seconds for records in results.records_by_cell if records), default=0.0)
         if self._with_experiments:
-            budget_seconds -= compute_reserved_seconds(self._results, self._marks, budget_seconds)
+            reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
         return bool(
-            (budget_seconds and self._elapsed_seconds >= budget_seconds)
+            (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)
             or (campaign.stop_after and self._results.violation_count >= campaign.stop_after)
         )
@@ -287,4 +289,5 @@ class JobDispatcher:
             known=self._marks,
             groups=self._results.group_failures(),
             missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
+            tolerate=self._campaign.tolerate,
         )

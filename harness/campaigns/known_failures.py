@@ -41,7 +41,7 @@ from splitbrain.harness.util.text_files import read_user_text
 KNOWN_FAILURES_HEADER = """\
 # Known failures, written by `splitbrain triage`. A campaign that finds only these does not fail.
 # With status = "fixed", a campaign fails if the failure comes back. Remove an entry to make its failure new again.
-# An entry covers only runs with its settings, requests and faults. Remove one of these keys to widen it.
+# An entry covers only runs with its nodes, settings, requests and faults. Remove one of these keys to widen it.
 """
 NO_EVIDENCE = "none yet for further conditions"
 STRING_OR_COMMENT = re.compile(
@@ -77,6 +77,20 @@ class MarkFormat(IntEnum):
     CRASH_SITES = 3
 
 
+class UsualRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """See `rates.py`."""
+
+    setup: str
+    failed: int
+    runs: int
+    seconds: int  # of one run
+    needs: ConditionSet = ConditionSet()  # Only runs with these conditions count.
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.failed <= self.runs or self.seconds < 1:
+            raise ValueError("a rate needs `failed` between 0 and `runs`, and positive `seconds`")
+
+
 class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):
     """One `[[failure]]` entry in the file. The fields are in the order in which they are written."""
 
@@ -100,6 +114,8 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     seen_with: ConditionSet = ConditionSet()  # what all marked sightings had in common
     checksum: str = ""  # shows whether a person has edited a provisional entry
     format: MarkFormat | None = None
+    nodes: tuple[int, ...] = ()  # the sizes of cluster that it covers; all if empty
+    rates: tuple[UsualRate, ...] = ()
 
     def __post_init__(self) -> None:
         for setting in self.settings:
@@ -173,6 +189,9 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     def is_about(self, signature: str) -> bool:
         names = (name for name in self.own_signatures if self._may_cover(name, signature))
         return any(match_failure(Failure(own), Failure(signature)) is Match.SAME for own in names)
+
+    def allows_nodes(self, count: int) -> bool:
+        return not (self.nodes and count) or count in self.nodes
 
     def allows_settings(self, fixed: tuple[str, ...]) -> bool:
         """Returns whether it can cover a run with these fixed settings."""
@@ -345,5 +364,7 @@ def _format_toml_fields(record: msgspec.Struct, prefix: str = "") -> Iterator[st
     for key, value in msgspec.structs.asdict(record).items():
         if isinstance(value, ConditionSet):
             yield from _format_toml_fields(value, f"{key}.")
-        elif value or key == "signature":
+        elif value and key == "rates":
+            yield from ("rates = [", *(f"  {{ {', '.join(_format_toml_fields(rate))} }}," for rate in value), "]")
+        elif value or key in {"signature", "failed"}:
             yield f"{prefix}{key} = {value if isinstance(value, dt.date) else format_toml_value(value)}"

@@ -19,6 +19,7 @@ from splitbrain.harness.adapters.declarations.varied_settings import extract_opt
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, MarkFormat, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
+from splitbrain.harness.campaigns.rates import Sample, measure_rates
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
@@ -41,6 +42,7 @@ class Marker:
         self._next_position = len(known)
         self._nights = nights
         self._note = note
+        self._named: set[int] = set()
         self._targets = targets
 
     @property
@@ -62,6 +64,8 @@ class Marker:
                 self._next_position += 1
                 continue
             entry = self.entries[position]
+            if is_named:
+                self._named.add(position)
             if is_named and entry.is_unconditional:
                 entry = _limit_to_fixed_settings(entry, sightings)
             for name in sorted(extract_option_names(entry.settings)):
@@ -75,6 +79,21 @@ class Marker:
                 self.entries[position] = narrow_entry(entry, self._nights)
                 if self.entries[position] != entry:
                     self.marked.add(position)
+
+    def learn_rates(self, samples: Sequence[Sample]) -> None:
+        """Only a group's id replaces a usual rate, so that marking all failures every morning hides no slow rise."""
+        for position in self.marked:
+            entry = self.entries[position]
+            if position not in self._named and entry.format != MarkFormat.CRASH_SITES:
+                continue
+            # The mark of an identified crash has no conditions, but its rate depends on them.
+            needs = entry.conditions if entry.faults else learn_from_nights(entry.signatures, self._nights).conditions
+            fixed = extract_option_names([setting for each in samples for setting in each.target.settings])
+            varied = select_settings(needs.settings, extract_option_names(needs.settings) - fixed)
+            tonight = {rate.setup: rate for rate in measure_rates(entry, samples, replace(needs, settings=varied))}
+            usual = {rate.setup: rate for rate in entry.rates}
+            rates = usual | tonight if position in self._named else tonight | usual
+            self.entries[position] = replace(entry, rates=tuple(rates[setup] for setup in sorted(rates)))
 
     def _is_transient(self, name: str, entry: KnownFailure, sightings: Sequence[TargetSighting]) -> bool:
         marked = set(select_settings(entry.settings, {name}))
@@ -118,7 +137,7 @@ class Marker:
                 build in entry.planted if entry.planted else not _list_planted_builds(group)
             ):
                 continue
-            is_covered = entry.match(failure, build) is Match.SAME
+            is_covered = entry.match(failure, build) is Match.SAME and entry.allows_nodes(sighting.target.nodes)
             is_about_it = entry.is_about(failure.signature)
             if is_covered or is_about_it or entry.is_about(group.signature):
                 distances = [
@@ -133,6 +152,7 @@ def narrow_entry(entry: KnownFailure, nights: Iterable[TargetObservations]) -> K
     if not entry.is_provisional:
         return entry
     nights = [night for night in nights if entry.allows_settings(night.target.settings)]
+    nights = [night for night in nights if entry.allows_nodes(night.target.nodes)]
     # Other forms add evidence, unless another bug gives them too.
     supports = [
         each for names in (entry.signatures, entry.own_signatures) for each in learn_from_nights(names, nights).needed
@@ -164,7 +184,7 @@ def _make_entry(
         since=dt.datetime.now(dt.UTC).date(),
         note=next((old.note for old in withdrawn if old.note), ""),
         # The example command omits the path to `splitbrain`, which may differ on other users' machines.
-        example=f"splitbrain {group.command.partition(' ')[2]}",
+        example=f"splitbrain {group.command.partition(' ')[2]}" if group.command else "",
         format=MarkFormat.CONDITIONS if any(map(_is_named_by_earlier_release, sightings)) else MarkFormat.CRASH_SITES,
     )
     if withdrawn and status == TriageStatus.FIXED:  # It must not come back wherever it was known.
@@ -185,13 +205,17 @@ def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSigh
     for sighting in sightings:  # A setting goes if a run that left it open failed with yet another value.
         fixed = ConditionSet.of(set(fixed) - set(fixed.find_unmet(sighting.failure.conditions)))
     seen_with = reduce(ConditionSet.widen, (sighting.failure.conditions for sighting in sightings))
-    return replace(entry, evidence=(NO_EVIDENCE,)).with_conditions(fixed, seen_with)
+    sizes = {sighting.target.nodes for sighting in sightings}
+    nodes = tuple(sorted(sizes)) if all(sizes) and entry.status == TriageStatus.KNOWN else ()
+    return replace(entry, evidence=(NO_EVIDENCE,), nodes=nodes).with_conditions(fixed, seen_with)
 
 
 def _widen_entry(entry: KnownFailure, sighting: TargetSighting) -> KnownFailure:
     failure, conditions = sighting.failure, entry.conditions
     if entry.match(failure, sighting.target.name) is Match.DIFFERENT:
         entry = replace(entry, also=(*entry.also, failure.signature))
+    if not entry.allows_nodes(sighting.target.nodes):
+        entry = replace(entry, nodes=tuple(sorted({*entry.nodes, sighting.target.nodes})))
     if unmet := conditions.find_unmet(failure.conditions):
         entry = replace(entry, evidence=(*entry.evidence, f"widened: later marked without {unmet.describe()}"))
         conditions = conditions.widen(failure.conditions)

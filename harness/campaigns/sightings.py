@@ -37,6 +37,7 @@ class GroupStatus(StrEnum):
 
     BACK = "back"  # The failure was marked as fixed, but has occurred again.
     NEW = "new"
+    RISEN = "risen"  # known, but much more frequent than when it was marked
     KNOWN = "known"
     FIXED = "fixed"  # in `triage` only: marked as fixed after the campaign
 
@@ -47,11 +48,14 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str  # such as "etcd v3.4 sync=no"
     prefix: str = ""  # of its signatures, such as "etcd: "; it keeps the failures of different stores apart
     settings: tuple[str, ...] = ()
+    nodes: int = 0  # 0 if unknown. The simulator varies it.
 
     @classmethod
     def of(cls, plan: Plan) -> Target:
         prefix = "" if plan.system == BUILTIN else f"{Path(plan.system).stem}: "
-        return cls(plan.target_name, prefix, omit_secret_settings(plan.options))
+        return cls(
+            plan.target_name, prefix, omit_secret_settings(plan.options), 0 if plan.cluster == "sim" else plan.nodes
+        )
 
     def list_known_failures(self, known: Sequence[KnownFailure]) -> tuple[Failure, ...]:
         """Returns the failures that its search should avoid, without their prefix."""
@@ -59,7 +63,7 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         for entry in known:
             prefix, name = parse_signature(migrate_legacy_failure_signature(entry.signature))
             is_relevant = prefix == self.prefix and not entry.planted and entry.allows_settings(self.settings)
-            if is_relevant and entry.status == TriageStatus.KNOWN:
+            if is_relevant and entry.allows_nodes(self.nodes) and entry.status == TriageStatus.KNOWN:
                 failures.append(Failure(name, entry.conditions))
         return tuple(failures)
 
@@ -103,9 +107,11 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.failure
 
     def find_entries(self, known: Sequence[KnownFailure]) -> list[KnownFailure]:
+        known = [entry for entry in known if entry.allows_nodes(self.target.nodes)]
         return find_deciding_entries(known, self.find_marked_failure(known), self.target.name)
 
     def judge(self, known: Sequence[KnownFailure]) -> GroupStatus:
+        known = [entry for entry in known if entry.allows_nodes(self.target.nodes)]
         seen = self.find_marked_failure(known)
         status = lookup_failure_triage_status(
             known, seen.signature, self.target.name, seen.conditions, seen.former_signatures
@@ -122,7 +128,11 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
             for entry in known
             if entry.status == TriageStatus.KNOWN and entry.match(self.failure, self.target.name) is Match.OUTSIDE
         ]
-        if not differences or self.find_entries(known):
+        if self.find_entries(known):
+            return None
+        for entry in find_deciding_entries(known, self.failure, self.target.name):
+            return f"known only with nodes = {list(entry.nodes)}; this run had {self.target.nodes}"
+        if not differences:
             return None
         unmet = min(differences, key=lambda conditions: len(list(conditions)))
         names = {setting.partition("=")[0] for setting in unmet.settings}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections import Counter
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -21,10 +21,10 @@ from splitbrain.checker import rules
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.rates import JudgedRun
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, judge_sightings
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.failure import find_group_signature
-from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature, compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
@@ -177,25 +177,11 @@ class CellTally(msgspec.Struct):
     retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
     # The number of runs without a verdict (inconclusive, or an infrastructure error), by error message.
     no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
+    judged_runs: Counter[JudgedRun] = msgspec.field(default_factory=Counter)
 
     @property
     def run_count(self) -> int:
         return sum(self.outcomes.values())
-
-    def decide_outcome(self, cell: Cell, known_signatures: Container[str]) -> Outcome:
-        """Returns the worst outcome among the runs of one campaign configuration, ignoring known failures.
-
-        Among many random runs, a few will be inconclusive just because too little happened in them. Those runs are
-        ignored too, as long as more than half of all runs ended in a pass or a violation.
-        """
-        outcomes = {outcome for outcome in Outcome if self.outcomes[outcome]} - {Outcome.VIOLATION}
-        if any(signature not in known_signatures for signature in self.violations):
-            outcomes.add(Outcome.VIOLATION)
-        conclusive_runs = self.outcomes[Outcome.PASS] + self.outcomes[Outcome.VIOLATION]
-        all_inconclusive_are_idle = self.outcomes[Outcome.INCONCLUSIVE] == self.idle_runs
-        if (cell.in_memory or cell.fresh) and all_inconclusive_are_idle and 2 * conclusive_runs > self.run_count:
-            outcomes.discard(Outcome.INCONCLUSIVE)
-        return worst_outcome(outcomes) if outcomes else Outcome.PASS
 
 
 class CampaignResults:
@@ -203,7 +189,8 @@ class CampaignResults:
 
     def __init__(self, cells: Sequence[Cell], folder: Path) -> None:
         self.cells = cells
-        self.targets = [Target.of(cell.plan) for cell in cells]
+        # Shrinking may have taken nodes from a scenario.
+        self.targets = [replace(Target.of(c.plan), nodes=0) if c.scenario else Target.of(c.plan) for c in cells]
         self.folder = folder
         self.tallies = [CellTally() for _ in cells]
         # The failures, by the index of their campaign configuration and by their failure signature.
@@ -261,9 +248,15 @@ class CampaignResults:
             for signature, reason in row.symptoms.items():
                 self._add_symptom(result, row, signature, reason)
             if row.outcome in {Outcome.VIOLATION, Outcome.PASS}:
+                tally.judged_runs[self._make_judged_run(result, row)] += 1
                 continue
             if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
                 tally.no_result_reasons[row.reasons[0]] += 1
+
+    def _make_judged_run(self, result: JobResult, row: SeedResult) -> JudgedRun:
+        sightings = tuple(self._find_sighting(result, signature) for signature in row.signatures)
+        seen = result.record.observation
+        return JudgedRun(seen.conditions, seen.avoided, sightings) if seen else JudgedRun(sightings=sightings)
 
     def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
         """Counts one failure of a run, under the run's configuration and the failure's signature.

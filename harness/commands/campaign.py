@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated
@@ -42,6 +43,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
+MAX_REASONS = 5
 HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as listed in a TOML file.
 
 Failures with the same cause form one group, with a minimal example. Mark groups as known with `splitbrain triage`, so
@@ -51,7 +53,7 @@ The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. T
 all runs.
 
 Exit status: as for `run`, by the worst outcome: violation, then infrastructure, inconclusive, pass. Known failures do
-not count.
+not count unless they have become much more frequent, and neither do a few fresh seeds without a verdict.
 
 Examples:
   splitbrain campaign nightly.toml
@@ -158,6 +160,7 @@ def _print_campaign_json(
             "groups": groups,
             "new_symptoms": list_new_symptoms(report),
             "seeds": report.results.run_count,
+            "tolerated": sum(report.tolerated_runs.values()),
             "runs": report.results.records,
             "compared": report.compared,
             "store": uploaded_to,
@@ -172,6 +175,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
         print_lines_with_label("", *group.remarks)
         if group.cause:
             print_lines_with_label("", *f"cause: {group.cause}".splitlines())
+    print_lines_with_label("no verdict", *_list_runs_without_verdict(report))
     print_lines_with_label("symptoms", *(f"not seen before: {each.title}" for each in list_new_symptoms(report)))
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
@@ -200,6 +204,16 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label("page", str(report.folder / "index.html"))
     print_lines_with_label("summary", str(report.folder / "summary.md"))
     print_lines_with_label("all runs", str(report.folder.parent / "index.html"))
+
+
+def _list_runs_without_verdict(report: CampaignReport) -> list[str]:
+    counts: Counter[str] = Counter()
+    tolerated = report.tolerated_runs
+    for index, tally in enumerate(report.results.tallies):
+        for reason, count in tally.no_result_reasons.items():
+            counts[f"{', tolerated' if index in tolerated else ''}: {reason}"] += count
+    lines = [format_count(count, "run") + reason for reason, count in counts.most_common(MAX_REASONS)]
+    return [*lines, "further reasons are on the page"] if len(counts) > MAX_REASONS else lines
 
 
 def _write_github_output(report: CampaignReport, groups: list[GroupSummary]) -> None:

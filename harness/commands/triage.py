@@ -39,6 +39,8 @@ from splitbrain.harness.campaigns.known_failures import (
 from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
 from splitbrain.harness.campaigns.marking import Marker, narrow_entry
 from splitbrain.harness.campaigns.observations import TargetObservations, read_earlier_observations, read_observations
+from splitbrain.harness.campaigns.rates import Sample
+from splitbrain.harness.campaigns.samples import read_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
@@ -62,7 +64,8 @@ exists. You can edit this file, and should commit it. A known failure does not m
 marked as fixed makes a campaign fail if it comes back.
 
 A mark covers only its conditions: the settings that you fixed, and what runs have shown the failure to need. Marking
-again narrows it when there is new evidence, and widens it if the failure has appeared outside it.
+again narrows it when there is new evidence, and widens it if the failure has appeared outside it. A known failure that
+becomes several times as frequent fails the campaign, until you give its id to --known.
 
 Examples:
   splitbrain triage
@@ -102,12 +105,14 @@ def list_or_mark_campaign_failures(
     if note and known_ is None and fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
     _mark_groups(marker, summary.groups, known_, fixed)
+    samples = read_samples(folder)
+    marker.learn_rates(samples)
     if marker.has_changes:
         write_known_failures(known_file, [marker.entries.get(index) for index in range(max(marker.entries) + 1)])
     known = list(marker.entries.values())
     for warning in (*find_typos_in_signatures(known), *find_typos_in_conditions(known, nights)):
         print_notice(warning)
-    groups = [_update_group_status(group, known) for group in summary.groups]
+    groups = [_update_group_status(group, known, samples) for group in summary.groups]
     groups = add_covered_crashes(groups, read_earlier_campaign_summaries(folder, outline.campaign), known)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
@@ -119,6 +124,9 @@ def list_or_mark_campaign_failures(
     _print_excused_crashes(summary, folder)
     for line in mark_lines:
         print_plain(line)
+    for group in groups:
+        if group.status == GroupStatus.RISEN:
+            print_plain(f"to accept the new rate: {PROGRAM} triage {relative_to_cwd(folder)} --known {group.id}")
     new_groups = [group for group in groups if group.status == GroupStatus.NEW]
     if marker.has_changes:
         print_plain(f"{format_count(len(marker.marked), 'mark')} written to {known_file}: commit it")
@@ -210,6 +218,8 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
                 yield f"{subject} can now be narrowed to runs with {narrowed.conditions.describe()}: mark it again"
             continue
         yield f"{subject} covers {f'runs with {entry.conditions.describe()}' if entry.conditions else 'all runs'}"
+        if entry.nodes:
+            yield f"  it is limited to nodes = {list(entry.nodes)}"
         for name in sorted(set(entry.any_value) - extract_option_names(entry.settings)):
             yield f"  it covers any value of {name}, which has changed between nights: to limit it, edit `settings`"
         if entry.is_unconditional:
@@ -221,8 +231,10 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
             yield "  it stays broad: to limit it further, add conditions to its entry"
 
 
-def _update_group_status(stored: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
-    group = judge_group(stored, known)
+def _update_group_status(
+    stored: GroupSummary, known: Sequence[KnownFailure], samples: Sequence[Sample]
+) -> GroupSummary:
+    group = judge_group(stored, known, samples)
     if group.status == GroupStatus.BACK and stored.status != GroupStatus.BACK:  # These runs came before the mark.
         return replace(group, status=GroupStatus.FIXED)
     if group.status == GroupStatus.NEW and not group.differences:

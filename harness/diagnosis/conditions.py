@@ -6,6 +6,7 @@ a kill is one way to restart, and `put:if-value` is a `put`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from functools import lru_cache
@@ -104,6 +105,12 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
         settings = [" or ".join(select_settings(self.settings, {name})) for name in names]
         others = [condition.describe() for condition in self if condition.kind != ConditionKind.SETTING]
         return join_with_and([*settings, *others]) if self else "no conditions"
+
+
+def find_typical_conditions(sightings: Sequence[ConditionSet]) -> set[Condition]:
+    """Returns those that more than two thirds of them had. A failure may have a second, rarer trigger."""
+    counts = Counter(condition for each in sightings for condition in each.expand())
+    return {condition for condition, count in counts.items() if 3 * count > 2 * len(sightings)}
 
 
 def describe_requests(kinds: Sequence[str]) -> str:

@@ -27,6 +27,7 @@ class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     # The name of the failed run, if this run is a trial of the experiment on it. Trials repeat a few faults many times,
     # so they are compared only with each other.
     experiment: str = ""
+    avoided: ConditionSet = ConditionSet()  # by the search, on purpose
 
 
 def collect_signatures(observations: Iterable[Observation | None]) -> set[str]:

@@ -24,6 +24,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.runner.analyzed_run import join_analysis
+from splitbrain.harness.search.avoidance import collect_avoided
 from splitbrain.harness.search.fault_conditions import list_step_conditions
 from splitbrain.harness.search.request_coverage import list_sent_requests
 from splitbrain.harness.search.run_record import SuspectFault
@@ -82,7 +83,8 @@ class _Observer:
         has_ended_early = log.interrupted or log.stopped_at_violation or log.abandoned_nodes or not log.completed
         is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
         is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
-        return Observation(self._folder.name, self._select_conditions(), tuple(sightings), is_complete)
+        avoided = collect_avoided(log.plan)
+        return Observation(self._folder.name, self._select_conditions(), tuple(sightings), is_complete, avoided=avoided)
 
     def find_suspect_fault(self) -> SuspectFault | None:
         """Returns the fault that the report names first. An error in a log counts only without other violations."""

@@ -1,4 +1,4 @@
-"""Steers chaos away from failures that are known or keep coming back, so that they do not hide others.
+"""Steers chaos away from failures that spoil many runs, so that they do not hide others.
 
 Each such failure has a *target*: the narrowest condition that it needs, or else the most promising candidate or
 alternatives, such as a pause or a stall. Two of three runs do without the target. They go deeper, and are the controls
@@ -29,6 +29,7 @@ from splitbrain.harness.diagnosis.conditions import (
     Condition,
     ConditionKind,
     ConditionSet,
+    find_typical_conditions,
 )
 from splitbrain.harness.diagnosis.evidence import Evidence, LearnedFailure, Support, has_failure, learn_failures
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
@@ -41,7 +42,10 @@ from splitbrain.harness.search.history import FaultKindStats, SearchHistory
 CYCLE_RUNS = 3
 MAX_GAP_RUNS = 2 * (CYCLE_RUNS - 1)  # the most that consecutive seeds go without a target
 RECENT_RUNS = 12  # A failure that has stayed away for so many runs no longer keeps coming back.
-NARROWEST_KINDS_FIRST = (ConditionKind.REQUEST, ConditionKind.SETTING, ConditionKind.FAULT)
+RATE_RUNS = 30
+MIN_SPOILED_SHARE = 1 / 5
+# Settings come last: other bugs often need the same one, such as a small threshold for snapshots.
+NARROWEST_KINDS_FIRST = (ConditionKind.REQUEST, ConditionKind.FAULT, ConditionKind.SETTING)
 # Any of these can cause a failover. Repeating the script that found a failure would make its type seem needed.
 INTERCHANGEABLE_FAULTS = frozenset({KILL, RESTART, NETWORK, "partition", "delay", "pause"})
 
@@ -90,6 +94,11 @@ def list_avoided(plan: Plan) -> list[Condition]:
     return [Condition(ConditionKind(kind), name) for kind, name in plan.avoided]
 
 
+def collect_avoided(plan: Plan) -> ConditionSet:
+    """Keeps the wider conditions too, unlike `ConditionSet.of`."""
+    return ConditionSet(*(tuple(sorted(name for own, name in plan.avoided if own == kind)) for kind in ConditionKind))
+
+
 def _avoid(plan: Plan, conditions: Iterable[Condition]) -> Plan:
     added = ((condition.kind.value, condition.name) for condition in conditions)
     return replace(plan, avoided=tuple(dict.fromkeys((*plan.avoided, *added))))
@@ -119,25 +128,29 @@ def _list_targets(
     history: SearchHistory, known: Sequence[Failure], can_avoid: Callable[[Condition], bool], seed: int
 ) -> Iterator[_Target]:
     """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
-    marks = {mark: _select_narrowest(filter(can_avoid, mark.conditions)) for mark in known}
-    learned_targets = []
+    marked_targets, learned_targets = [], []
     recent = _list_recent_runs(history)
     # Where targets conflict, as the values of one setting do, the most frequent failure has its way.
     for learned in sorted(learn_failures(history.observations), key=lambda each: -len(each.sightings)):
-        own_marks = [
-            mark
-            for mark in marks
-            if all(match_failure(mark, seen) is Match.SAME for seen in learned.sightings.values())
-        ]
-        is_recurring = len(learned.sightings) > 1 or bool(own_marks)
-        if not is_recurring or learned.sightings.keys().isdisjoint(each.run for each in recent):
+        if learned.sightings.keys().isdisjoint(each.run for each in recent):
             continue
-        if marked := {mark: condition for mark in own_marks if (condition := marks[mark])}:
-            marks.update({mark: _narrow(condition, learned.evidence, can_avoid) for mark, condition in marked.items()})
+        sightings = learned.sightings.values()
+        marks = [mark for mark in known if all(match_failure(mark, seen) is Match.SAME for seen in sightings)]
+        if not _spoils_many_runs(learned, history) or (len(sightings) == 1 and not marks):
+            continue
+        if marked := list(filter(None, (_select_narrowest(filter(can_avoid, mark.conditions)) for mark in marks))):
+            marked_targets += [_Target((_narrow(each, learned.evidence, can_avoid),)) for each in marked]
         elif learned.evidence.needed or _can_be_decided(learned.signature, recent):
             learned_targets += _choose_targets(learned, can_avoid, seed)
-    yield from (_Target((condition,)) for condition in marks.values() if condition)
+    yield from marked_targets
     yield from learned_targets
+
+
+def _spoils_many_runs(learned: LearnedFailure, history: SearchHistory) -> bool:
+    """The runs that have avoided it do not count."""
+    typical = find_typical_conditions([seen.conditions for seen in learned.sightings.values()])
+    runs = [run for run in history.observations if not run.experiment and typical.isdisjoint(run.avoided)][-RATE_RUNS:]
+    return sum(run.run in learned.sightings for run in runs) >= MIN_SPOILED_SHARE * len(runs)
 
 
 def _can_be_decided(signature: str, recent: Sequence[Observation]) -> bool:
@@ -158,6 +171,9 @@ def _choose_targets(learned: LearnedFailure, can_avoid: Callable[[Condition], bo
         return [_Target((_narrow(needed, evidence, can_avoid),))]
     options: list[tuple[tuple[Condition, ...], Support]] = [((each.condition,), each) for each in candidates[:1]]
     options += [each for each in learned.alternatives if all(map(can_avoid, each.conditions))]
+    if faults := [each for each in candidates if each.condition.kind == ConditionKind.FAULT and each.is_suspect]:
+        options = [each for each in options if each[1].condition.kind != ConditionKind.SETTING]
+        options.append(((faults[0].condition,), faults[0]))
     if promising := [(conditions, each) for conditions, each in options if each.is_suspect or each.chance < 1]:
         conditions, best = min(promising, key=lambda option: (option[1].chance, -option[1].suspected))
         return [_Target(conditions, best.condition.name)]

@@ -58,6 +58,8 @@ from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
 from splitbrain.harness.util.units import SECOND
 
+# Raise it when a change makes chaos hit bugs at other rates. Marks then learn their usual rates again.
+PLANNER_VERSION = 1
 MIXTURE = "mixture"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)

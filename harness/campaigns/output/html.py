@@ -9,6 +9,7 @@ from itertools import islice
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import (
+    CampaignSummary,
     GroupSummary,
     format_failure_rate,
     read_earlier_campaign_summaries,
@@ -31,14 +32,22 @@ from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.stats import Estimate, wilson_interval
 
 MAX_LISTED_CAMPAIGNS = 14
-STATUS_LABELS = {GroupStatus.NEW: "New", GroupStatus.BACK: "Back: it was marked as fixed", GroupStatus.KNOWN: "Known"}
+STATUS_LABELS = {
+    GroupStatus.NEW: "New",
+    GroupStatus.BACK: "Back: it was marked as fixed",
+    GroupStatus.RISEN: "Known, but more frequent",
+    GroupStatus.KNOWN: "Known",
+}
 
 
 def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
     coverage = sum_fault_coverage_by_store(report.results)
-    earlier_campaigns = read_earlier_campaign_summaries(report.folder, report.metadata.campaign)
+    earlier = list(
+        islice(read_earlier_campaign_summaries(report.folder, report.metadata.campaign), MAX_LISTED_CAMPAIGNS)
+    )
     return render_html_page(
         "campaign.html",
         report.outcome,
@@ -55,7 +64,8 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
         outcomes=list(Outcome),
         scope_notes=describe_how_much_was_tested(report),
         caveats=summarize_caveats_by_store(report),
-        earlier_campaigns=list(islice(earlier_campaigns, MAX_LISTED_CAMPAIGNS)),
+        earlier_campaigns=earlier,
+        list_nightly_rates=partial(_list_nightly_rates, report, earlier),
         status_labels=STATUS_LABELS,
         rules=RULE_DESCRIPTIONS,
         format_rate=format_failure_rate,
@@ -65,3 +75,15 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
         program=PROGRAM,
         shell_path=lambda path: shlex.quote(relative_to_cwd(path)),
     )
+
+
+def _list_nightly_rates(
+    report: CampaignReport, earlier: Sequence[CampaignSummary], group: GroupSummary
+) -> list[tuple[str, Estimate]]:
+    """Returns each night's date and rate, the oldest first."""
+    rates = []
+    for night in reversed(earlier):
+        own = (other.rate for other in night.groups if set(other.all_signatures) & set(group.all_signatures))
+        if night.runs:
+            rates.append((night.began[:10], next(own, wilson_interval(0, night.runs))))
+    return [*rates, (report.metadata.began[:10], group.rate)]

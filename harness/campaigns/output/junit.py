@@ -58,6 +58,11 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
             yield from _generate_test_case_per_run(report, cell_index)
         elif report.results.tallies[cell_index].run_count:
             yield _make_test_case_for_whole_cell(report, cell_index)
+    for rise in report.rises:
+        name = _sanitize_for_xml(f"rate of {rise.entry.signature} ({rise.now.setup})")
+        case = ET.Element("testcase", classname=report.metadata.campaign, name=name, time="0")
+        _add_outcome_element(case, Outcome.VIOLATION, [rise.describe()], is_known=False)
+        yield case
     for cell_comparison in report.comparisons:
         comparison = cell_comparison.comparison
         case = _make_test_case(report, cell_comparison.cell, f"against {comparison.a}", comparison.wall_seconds)
@@ -90,7 +95,7 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
 def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> ET.Element:
     cell, tally = report.metadata.cells[cell_index], report.results.tallies[cell_index]
     known_signatures = report.find_known_signatures(cell_index)
-    outcome = tally.decide_outcome(cell, known_signatures)
+    outcome = report.decide_cell(cell_index)
     new_counts = [
         (_add_differences(report, name, report.results.buckets[cell_index, name].examples), count)
         for name, count in tally.violations.most_common()

@@ -83,6 +83,8 @@ def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
         parts[0] += f" ({seen_before} of them seen before, but not marked as known)"
     if counts[GroupStatus.BACK]:
         parts.append(f"{counts[GroupStatus.BACK]} back that had been marked as fixed")
+    if counts[GroupStatus.RISEN]:
+        parts.append(f"{counts[GroupStatus.RISEN]} known but much more frequent")
     if counts[GroupStatus.KNOWN]:
         parts.append(f"{counts[GroupStatus.KNOWN]} known")
     return f"{join_with_and(parts)}."
@@ -98,6 +100,8 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
         lines.append(f"Not run: {format_count(report.untried_seeds, 'seed')} of the file.")
     if report.missing_clusters:
         lines.append(f"No worker could run these clusters: {join_with_and(report.missing_clusters)}.")
+    if tolerated := sum(report.tolerated_runs.values()):
+        lines.append(f"Tolerated: {format_count(tolerated, 'run')} without a verdict.")
     if retries := sum(tally.retries for tally in results.tallies):
         lines.append(f"Repeated after infrastructure failures: {format_count(retries, 'run')}.")
     if simulated_seconds := sum(tally.simulated_seconds for tally in results.tallies):

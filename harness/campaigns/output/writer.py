@@ -19,6 +19,7 @@ from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
 from splitbrain.harness.campaigns.progress_journal import read_journal
+from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_run_index_page
@@ -62,6 +63,7 @@ def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> N
         new_symptoms=list_new_symptoms(report),
     )
     stored = {**msgspec.to_builtins(summary), "observations": collect_observations(report.results)}
+    stored["samples"] = collect_samples(report.results)
     content = msgspec.json.format(msgspec.json.encode(stored), indent=1).decode()
     write_atomically(report.folder / SUMMARY_FILE, f"{content}\n")
 

@@ -95,10 +95,20 @@ def test_the_same_anomaly_without_the_needed_condition_is_another_failure():
     assert (first.evidence.conditions, second.came_without, len(second.sightings)) == (POWER, POWER, 2)
 
 
-def test_a_mark_steers_without_a_history_and_kills_take_the_place_of_power_cuts():
-    history = search([], range(9), known=[Failure(LOSS, POWER)])
-    assert sum("power" in each.conditions.faults for each in history.observations) == 3
-    assert all("kill" in each.conditions.faults for each in history.observations)
+def test_a_mark_steers_from_its_first_sighting_and_kills_take_the_place_of_power_cuts():
+    bugs = [Failure(LOSS, POWER)]
+    runs = search(bugs, range(12), known=bugs).observations[3:]
+    assert sum("power" in each.conditions.faults for each in runs) == 3
+    assert all("kill" in each.conditions.faults for each in runs)
+
+
+@pytest.mark.parametrize("failed, avoided", [(0, set()), (5, set()), (6, {("faults", "power")})])
+def test_only_a_frequent_failure_is_avoided_and_by_its_fault_before_its_setting(failed, avoided):
+    bug = Failure(LOSS, replace(POWER, settings=("cache=on",)))
+    runs = [Observation(str(number), bug.conditions, (Sighting(bug),) * (number < failed)) for number in range(30)]
+    plans = (replace(PLAN, seed=seed, varied_options=("cache=on",)) for seed in range(3))
+    history = SearchHistory(observations=runs[::-1])
+    assert {each for plan in plans for each in steer_plan(plan, history, [bug], VARIED).avoided} == avoided
 
 
 @pytest.mark.parametrize(
@@ -132,6 +142,7 @@ def test_a_wide_mark_does_not_stop_the_search_for_a_narrower_condition():
 @pytest.mark.parametrize("seed", range(3))
 def test_nights_with_the_same_seed_do_not_avoid_a_condition_for_ever(seed):
     history = SearchHistory(observations=[Observation(str(night), KILL) for night in range(4)])
+    history.observations.insert(0, Observation("first", POWER, (Sighting(Failure(LOSS, POWER)),)))
     assert not steer_plan(replace(PLAN, seed=seed), history, [Failure(LOSS, POWER)], {}).avoided
 
 

@@ -1,0 +1,162 @@
+"""Tests when a night with known failures, or with runs that have no verdict, is red."""
+
+import itertools
+import json
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns import campaign as campaign_module
+from splitbrain.harness.campaigns import job_dispatcher, samples
+from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
+from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.search.history import SearchHistory, SearchTotals
+from splitbrain.harness.search.history_file import load_tried_fault_counts, save_tried_fault_counts
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness import fake_campaign as fake
+
+STALE, BROKEN, UNDECIDED = fake.STALE_FOLLOWER_READ, fake.INFRASTRUCTURE_PROBLEM, fake.INCONCLUSIVE_CHECK
+KILL, PAUSE = ConditionSet(faults=("kill",)), ConditionSet(faults=("pause",))
+RECIPE = Path(__file__).parents[3] / "campaigns/ci/github.yml"
+
+
+def run_night(folder, findings, runs=40, *, avoiding=0, tolerate=None, **matrix):
+    """The first runs have the findings, and the last ones avoid kills."""
+    numbers = itertools.count()
+
+    def run(plan, *arguments):
+        number = next(numbers)
+        own = findings[number : number + 1]
+        record = fake.FakeRunner(lambda _: own)(plan, *arguments)
+        present, avoided = (PAUSE, KILL) if number >= runs - avoiding else (KILL, ConditionSet())
+        sightings = (Sighting(Failure("stale-read/follower", present)),) * own.count(STALE)
+        return replace(record, observation=Observation(Path(record.run).name, present, sightings, avoided=avoided))
+
+    campaign = Campaign("nightly", (Matrix(**{"seeds": f"fresh {runs}", **matrix}),), tolerate=tolerate)
+    return fake.run_fake_campaign(folder / "results", run, campaign, file_folder=folder)
+
+
+def mark(folder, ids="all"):
+    list_or_mark_campaign_failures("nightly", known_=ids, results=str(folder / "results"))
+    return read_known_failures(folder / "known.toml")[0]
+
+
+def read_group(report):
+    return json.loads((report.folder / "findings.json").read_text())["groups"][0]
+
+
+def test_slow_rise_fails_a_night_until_its_id_is_marked(tmp_path, capsys):
+    run_night(tmp_path, [STALE])
+    for count, outcome in ((4, "pass"), (12, "pass"), (36, "violation"), (36, "violation")):
+        assert mark(tmp_path).rates[0].failed == 1
+        report = run_night(tmp_path, [STALE] * count)
+        assert report.outcome == outcome
+    assert read_group(report)["status"] == "risen"
+    assert "to accept the new rate" in capsys.readouterr().out
+    for name in ("index.html", "summary.md", "junit.xml"):
+        assert "36 of 40 runs, but 1 of 40" in (report.folder / name).read_text()
+    bars = re.findall(r"<title>[\d-]+: ([\d.]+) %", (report.folder / "index.html").read_text())
+    assert bars == ["2.5", "10", "30", "90", "90"]
+    mark(tmp_path, report.groups[0].id)
+    assert run_night(tmp_path, [STALE] * 40).outcome == "pass"
+
+
+@pytest.mark.parametrize("first, second", [({"time": 10}, {"time": 100}), ({"avoiding": 38}, {})])
+def test_longer_runs_and_other_steering_are_no_rise(tmp_path, first, second):
+    run_night(tmp_path, [STALE] * 2, **first)
+    mark(tmp_path)
+    report = run_night(tmp_path, [STALE] * 40, **second)
+    assert (report.outcome, read_group(report)["warnings"]) == ("pass", [])
+
+
+def test_avoidance_hides_no_rise(tmp_path):
+    run_night(tmp_path, [STALE])
+    mark(tmp_path)
+    assert run_night(tmp_path, [STALE] * 13, avoiding=27).outcome == "violation"
+
+
+def test_rate_is_learnt_again_for_a_new_planner(tmp_path, monkeypatch):
+    run_night(tmp_path, [STALE], faults=("chaos",))
+    mark(tmp_path)
+    monkeypatch.setattr(samples, "PLANNER_VERSION", 99)
+    report = run_night(tmp_path, [STALE] * 40, faults=("chaos",))
+    assert report.outcome == "pass"
+    assert "planner 99" in read_group(report)["warnings"][0]
+    assert mark(tmp_path).rates[-1].failed == 40
+
+
+def test_mark_of_an_earlier_release_gets_a_warning_and_by_its_id_a_rate(tmp_path):
+    (tmp_path / "known.toml").write_text('[[failure]]\nsignature = "stale-read"\n')
+    report = run_night(tmp_path, [STALE] * 3, 3)
+    assert "no usual rate" in read_group(report)["warnings"][0]
+    assert not mark(tmp_path).rates
+    assert mark(tmp_path, report.groups[0].id).rates
+
+
+def test_failure_known_with_one_node_is_new_with_three(tmp_path):
+    run_night(tmp_path, [STALE], 2, nodes=1, faults=("kill",))
+    mark(tmp_path)
+    report = run_night(tmp_path, [STALE], 2, nodes=3, faults=("kill",))
+    assert report.outcome == "violation"
+    assert read_group(report)["differences"] == ["known only with nodes = [1]; this run had 3"]
+    assert mark(tmp_path).nodes == (1, 3)
+
+
+@pytest.mark.parametrize(
+    "findings, runs, options, outcome",
+    [
+        ([BROKEN, UNDECIDED], 10, {}, "pass"),
+        ([BROKEN, UNDECIDED], 9, {}, "infrastructure"),
+        ([UNDECIDED] * 3, 20, {}, "inconclusive"),
+        ([UNDECIDED] * 3, 150, {}, "pass"),
+        ([UNDECIDED] * 3, 20, {"tolerate": "15%"}, "pass"),
+        ([UNDECIDED], 10, {"tolerate": 0}, "inconclusive"),
+        ([UNDECIDED], 10, {"seeds": "1..10"}, "inconclusive"),
+        ([UNDECIDED, STALE], 10, {}, "violation"),
+    ],
+)
+def test_few_runs_without_a_verdict_are_tolerated_and_listed(tmp_path, findings, runs, options, outcome):
+    report = run_night(tmp_path, findings, runs, **options)
+    assert report.outcome == outcome
+    assert "out of time" in (report.folder / "summary.md").read_text()
+
+
+def test_bad_tolerance_is_refused(tmp_path):
+    (tmp_path / "a.toml").write_text('name = "a"\ntolerate = "few"\n')
+    with pytest.raises(UsageError, match="share like"):
+        read_campaign(tmp_path / "a.toml")
+
+
+def test_github_recipe_carries_a_night_to_a_fresh_machine(tmp_path):
+    first, second, recipe = tmp_path / "first", tmp_path / "second", RECIPE.read_text()
+    report = run_night(first, [STALE], 2, faults=("chaos",))
+    plan = replace(report.metadata.cells[0].plan, out=str(first / "results"))
+    save_tried_fault_counts(plan, SearchHistory(totals=SearchTotals(7)))
+    restored, saved = (paths.split() for paths in re.findall(r"path: \|\n((?: +results/.*\n)+)", recipe))
+    assert restored == saved
+    for file in (file for pattern in saved for file in first.glob(pattern)):
+        (second / file.relative_to(first)).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(file, second / file.relative_to(first))
+    assert load_tried_fault_counts(replace(plan, out=str(second / "results"))).totals == SearchTotals(7)
+    assert read_group(run_night(second, [STALE], 2, faults=("chaos",)))["nights"] == 1
+    subprocess.run(re.search(r"run: (tar .*)", recipe)[1].split(), cwd=second, check=True)
+    assert (second / recipe.split()[-1]).is_file()
+
+
+def test_campaign_ends_within_its_time_with_its_start(tmp_path, monkeypatch):
+    spent = []
+    for module in (campaign_module, job_dispatcher):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: sum(spent)))
+    monkeypatch.setattr(campaign_module, "require_writable_results_dir", lambda _: spent.append(30))
+    runner = fake.FakeRunner(lambda _: spent.append(15.5))
+    fake.run_fake_campaign(tmp_path, runner, Campaign("nightly", (Matrix(seeds="fresh"),), time="100s"))
+    assert sum(spent) == 92
