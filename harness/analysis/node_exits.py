@@ -212,6 +212,8 @@ def _describe_site(node_exit: NodeExit) -> list[str]:
     crash, why_missing = read_crash(node_exit.fields), node_exit.fields.get("stack", {}).get("missing")
     if "+0x" in crash.site:
         return [f"{crash.site}; a build with symbols would name the function"]
+    if re.search(r", \S+\.rs$", crash.site):
+        return [f"{crash.site}, or a function inlined there; a build with debug information would tell them apart"]
     if crash.site:
         return [crash.site]
     return [f"no stack: {why_missing}"] if why_missing and not crash.stack else []

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, MarkFormat
 from splitbrain.harness.campaigns.sightings import TargetSighting
-from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.diagnosis.signatures import BUILD, parse_signature
 
 MAX_NAMED_CRASHES = 3
 
@@ -35,7 +35,11 @@ def add_covered_crashes(
 
 def _warn_of_several(entry: KnownFailure, seen: Sequence[TargetSighting]) -> str | None:
     names = list(dict.fromkeys(f'"{parse_signature(each.failure.signature).error or "no message"}"' for each in seen))
-    if entry.effective_format is MarkFormat.CRASH_SITES or len(names) < 2:
+    if entry.effective_format is MarkFormat.CRASH_SITES:  # Offsets tell crashes apart only within one build.
+        builds = (build for each in seen for build in BUILD.findall(each.failure.signature))
+        by_build = ([name for name in names if build in name] for build in dict.fromkeys(builds))
+        names = max(by_build, key=len, default=[])
+    if len(names) < 2:
         return None
     examples = ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")
     return (

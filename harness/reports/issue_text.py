@@ -25,10 +25,10 @@ def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
     yield from _format_list("Story", [escape_markdown(line) for line in overview.events])
     yield from _format_list("Log", [format_markdown_code(line) for line in overview.log_lines])
     for crash in overview.crashes:
-        yield format_section(f"Stack of {escape_markdown(crash.node)}", compute_finding_signature(crash))
+        yield format_section(f"Stack of {escape_markdown(crash.node)}", f"signature {compute_finding_signature(crash)}")
         yield _format_block(crash.stack)
     if overview.story and (event := overview.story.incident.exit_event) and event.get("last_lines"):
-        yield format_section("Last output", f"of {event['node']}, before its exit")
+        yield format_section("Last output", f"{event['node']} wrote this before its exit.")
         yield _format_block([line[:MAX_LINE_LENGTH] for line in event["last_lines"]])
     for label, lines in (("Cause", overview.cause), ("Caution", overview.cautions)):
         if lines:

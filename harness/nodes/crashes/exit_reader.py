@@ -100,6 +100,8 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
     if crash.is_identified:
         return crash
     words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
+    if not crash.stack and (why := fields.get("stack", {}).get("missing")):
+        words.insert(0, f"(no stack: {why})")
     return replace(crash, last_words=tuple(dict.fromkeys(filter(None, [*words, crash.message]))))
 
 
@@ -244,12 +246,13 @@ def _list_frames(captured: NativeStack) -> tuple[Frame, ...]:
 
 def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
     stack = _list_frames(captured)
-    site = find_site(stack, is_overflow=len(stack) >= MAX_FRAMES and crash.kind is CrashKind.MEMORY_ERROR)
+    gist = () if crash.source >= Source.LAST_ERROR and is_mild(crash.message) else crash.gist
+    is_overflow = len(stack) >= MAX_FRAMES and crash.kind is CrashKind.MEMORY_ERROR
+    site = find_site(stack, is_overflow=is_overflow, is_silent_abort=crash.kind is CrashKind.ABORT and not gist)
     adds_caller = len(crash.stack) == 1 and site.startswith(f"{crash.site} from ")
     if (crash.is_identified and not adds_caller) or not site:
         return crash if len(crash.stack) > 1 or not stack else replace(crash, stack=stack)
     builds = (each.build_id for each, frame in zip(captured.frames, stack, strict=True) if frame.place in site)
     if "+0x" in site and (build_id := next(filter(None, builds), None)):
         site += f" (build {build_id[:BUILD_ID_DIGITS]})"
-    is_warning = crash.source >= Source.LAST_ERROR and is_mild(crash.message)
-    return replace(crash, stack=stack, site=site, gist=() if is_warning else crash.gist)
+    return replace(crash, stack=stack, site=site, gist=gist)

@@ -28,7 +28,7 @@ HELPER = re.compile(
 HELPER_CLASS = re.compile(r"(?i)(assert\w*|preconditions|invariants|ensure|verify|exception|logger|utils?)\W+\w+$")
 
 
-def find_site(stack: Sequence[Frame], *, is_overflow: bool = False) -> str:
+def find_site(stack: Sequence[Frame], *, is_overflow: bool = False, is_silent_abort: bool = False) -> str:
     """Returns "" if the store has no frame in the stack."""
     start = max((index + 1 for index, frame in enumerate(stack) if frame.origin is Origin.RAISER), default=0)
     frames = [each for each in stack[start:] if each.origin < Origin.RUNTIME and not REPORTER.fullmatch(_spell(each))]
@@ -38,7 +38,8 @@ def find_site(stack: Sequence[Frame], *, is_overflow: bool = False) -> str:
     if not frames:
         return ""
     first = frames[0]
-    own = next((frame for frame in frames if not _may_be_shared(frame)), first)
+    has_aborted = is_silent_abort and first.function and first == stack[start]  # It may do nothing else.
+    own = next((frame for frame in (frames[1:] if has_aborted else frames) if not _may_be_shared(frame)), first)
     # The frame before the caller is its direct callee, which differs if two wrongly suspected helpers share a third.
     names = dict.fromkeys(map(_name, (first, frames[max(0, frames.index(own) - 1)], own)))
     is_certain = first.function and own.function and not HELPER.fullmatch(own.function)

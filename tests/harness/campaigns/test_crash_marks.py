@@ -124,6 +124,8 @@ def test_offset_tells_crashes_apart_only_within_one_build(tmp_path):
     (entry,) = triage(tmp_path, known_="all")
     assert entry.evidence == ("none yet for further conditions",)
     assert (run_night(tmp_path, other), run_night(tmp_path, rebuilt)) == (["new"], ["known"])
+    run_night(tmp_path, rebuilt, judge_crash("", -11, stack=capture_stack(None, build_id="bb22")))
+    assert "covered 2 different crashes" in (tmp_path / "results/nightly/summary.md").read_text()
     a, b = ([make_result_with_findings(Plan(), each)] for each in (first, rebuilt))
     assert Excess(BuildFailures(b), BuildFailures(a)).failures == []
     assert BisectedFailure(identify(first)).count_runs(b) == (1, 0)

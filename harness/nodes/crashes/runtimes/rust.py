@@ -13,7 +13,7 @@ from splitbrain.harness.nodes.crashes.runtimes.runtime import (
     match_stack,
     remove_nested,
 )
-from splitbrain.harness.nodes.crashes.site import find_site
+from splitbrain.harness.nodes.crashes.site import doubt_site, find_site
 
 # Only a backtrace names the function of a panic. The second variable keeps ordinary errors from capturing one.
 BACKTRACE_ENVIRONMENT = {"RUST_BACKTRACE": "1", "RUST_LIB_BACKTRACE": "0"}
@@ -64,6 +64,8 @@ def read(text: str) -> Crash:
         is_shared = is_foreign or STOCK_MESSAGE.match(panic["message"])
         site = f"{'at' if is_shared else 'in'} {file}"
     elif not any(frame.place for frame in stack if frame.origin is Origin.STORE):
+        if site.endswith("::main") and STOCK_MESSAGE.match(panic["message"]):
+            site = doubt_site(site)
         site += f", {file}"  # Without debug information, a frame stands for all that was inlined into it.
     cause = ROOT_CAUSE.match(text, panic.end("message"))
     return Crash(gist=(f"panic: {panic['message']}", *(cause.groups() if cause else ())), stack=stack, site=site)

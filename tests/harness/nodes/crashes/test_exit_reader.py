@@ -75,6 +75,7 @@ def test_panic_that_a_process_has_outlived_does_not_name_its_exit(later, status,
 def test_silent_crash_quotes_no_routine_line_and_says_why_it_has_no_stack():
     finding = judge_crash("INFO started\n", -11, stack={"frames": [], "missing": "it was turned off"})
     assert finding.lines[1:3] == ["it logged no reason", "no stack: it was turned off"]
+    assert finding.last_words == ("(no stack: it was turned off)",)
 
 
 WORK = "INFO compaction done\n"
@@ -171,3 +172,14 @@ def test_only_a_bug_voids_the_excuse_of_a_start_or_a_clock(tmp_path, text, is_se
         run.add_fault("clock", "n1", 0, 5)
     run.exit_node("n1", 1, text, crashed=is_serving, code=1)
     assert bool(run.analyze_findings()) == is_bug
+
+
+def test_function_that_aborts_silently_may_be_a_helper_whatever_its_name():
+    stack = capture_stack("raise", "abort", "kv_bail", "compact", "main")
+    assert judge_crash("", -6, stack=stack).part == "signal 6/in kv_bail from compact"
+
+
+def test_panic_without_debug_information_says_what_its_name_covers():
+    text = f"{UNWRAP}Eof\nstack backtrace:\n   0: rust_begin_unwind\n   1: kv::load\n"
+    assert "inlined" in judge_crash(text, 101).evidence
+    assert needs_conditions(identify(judge_crash(text.replace("load", "main"), 101)).signature)
