@@ -22,6 +22,8 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     recognize_settings,
     should_alternate_load_between_builds,
 )
+from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
+from splitbrain.harness.campaigns.mark_typos import find_typos_in_signatures
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
     DEFAULT_PLAN,
@@ -65,7 +67,10 @@ HELP = """Compare two builds or settings of a store under the same load and faul
 Both builds run at the same time, with the same seeds and faults. Before the faults start, their clients take turns. The
 verdict says which build is better, and how small a difference the runs could have detected. A table lists outcomes,
 latencies, throughput, CPU time and more, each with a confidence interval. In 19 of 20 comparisons, all intervals
-contain the true value. If both builds fail, a violation that B has more often counts once chance is ruled out.
+contain the true value.
+
+A violation counts against B once chance is ruled out. Until then, further runs ask whether A has it too. With --seeds,
+there are no further runs, and one violation of B is enough if A has none.
 
 Exit status: 0 B is within every limit and has no new violation, 1 B has a violation that A has never or far less
 often, or is worse than --limit allows, 3 undecided or interrupted.
@@ -74,6 +79,7 @@ Examples:
   splitbrain compare current bug:read-without-quorum
   splitbrain compare git:HEAD~20 current --seeds 40 --limit p99=20%
   splitbrain compare git:HEAD~1 current --faults none --see 2% --seeds 60
+  splitbrain compare git:HEAD~1 current --known known.toml
   splitbrain compare sync=yes sync=no --system my_store.py --faults power
   splitbrain compare image:store:1.4 image:store:1.5 --cluster docker --json
 """
@@ -100,7 +106,14 @@ ComparisonSeedsOption = Annotated[
     str | None,
     typer.Option(
         help="Number of seeds (N means 1..N), or a range A..B. All of them are run, unless --see is given too.",
-        show_default="up to 12, or 40 to decide a violation",
+        show_default="up to 12, or 60 pairs to decide a violation",
+    ),
+]
+KnownOption = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        help="The known failures, as `triage` writes them. They count against B only if it has them more often.",
     ),
 ]
 TargetDifferenceOption = Annotated[
@@ -131,6 +144,7 @@ def compare_store_builds(
     limit: LimitOption = "",
     out: ResultsOption = DEFAULT_PLAN.out,
     json: JsonOption = False,
+    known: KnownOption = None,
 ) -> None:
     node_counts = parse_node_counts(nodes)
     plan = Plan(
@@ -162,6 +176,7 @@ def compare_store_builds(
         target_difference=DEFAULT_TARGET_DIFFERENCE if see is None else _parse_target_difference(see),
         stop_early=seeds is None or see is not None or until_clear,
         spare_seeds=DEFAULT_SPARE_SEEDS if seeds is None else (),
+        known=_read_marks(known) if known else (),
     )
     progress = make_progress_reporter()
     comparison = compare_builds(recognize_settings(spec, progress), progress)
@@ -175,6 +190,15 @@ def compare_store_builds(
     if comparison.interrupted and comparison.outcome != Outcome.VIOLATION:
         raise typer.Exit(EXIT_STATUS[Outcome.INCONCLUSIVE])
     raise typer.Exit(EXIT_STATUS[comparison.outcome])
+
+
+def _read_marks(file: Path) -> tuple[KnownFailure, ...]:
+    if not file.exists():
+        raise UsageError(f"--known must be a file of known failures, but {file} does not exist")
+    marks = read_known_failures(file)
+    for warning in find_typos_in_signatures(marks):
+        print_notice(warning)
+    return marks
 
 
 def _parse_target_difference(text: str) -> float:

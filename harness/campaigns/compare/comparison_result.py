@@ -93,15 +93,24 @@ class BuildRuns:
     def __init__(self, name: str, runs: Sequence[RunMetrics]) -> None:
         self.name = name
         self.runs = runs
+        self.measured_runs = list(_select_first_runs(runs).values())
         self.run_count = len(runs)
         violations = [run.record for run in runs if run.record.outcome == Outcome.VIOLATION]
         self.broken_guarantees = sorted(
             {_name_guarantee(each) for record in violations for each in record.findings if each.is_store_failure}
         )
-        self.failures = BuildFailures([run.record for run in runs])
+        self.failures = BuildFailures([run.record for run in runs], [run.known_signatures for run in runs])
         self.violation_count = len(violations)
         self.conclusive_count = sum(map(is_run_conclusive, runs))
         self.unavailable_count = sum(map(_was_mostly_unavailable, runs))
+
+
+def _select_first_runs(runs: Sequence[RunMetrics]) -> dict[int, RunMetrics]:
+    """Returns the first run of each seed. Repeats have the faults under which B failed, and would bias the figures."""
+    by_seed: dict[int, RunMetrics] = {}
+    for run in runs:
+        by_seed.setdefault(run.record.seed, run)
+    return by_seed
 
 
 def _name_guarantee(finding: Finding) -> str:
@@ -127,6 +136,7 @@ class PairedRuns(msgspec.Struct, frozen=True):
     # An optional function that returns those failures of a run that the user has not marked as known. If the tested
     # build has such a failure, it fails the comparison, even if the baseline build has the same failure.
     find_new_signatures: NewSignatureFinder | None = None
+    tests_suspicions: bool = False  # whether further runs are made while a failure of B may be chance
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
         return [run for run_side, run in self.runs if run_side == side]
@@ -143,9 +153,9 @@ class PairedRuns(msgspec.Struct, frozen=True):
 
     @property
     def complete_pairs(self) -> list[tuple[RunMetrics, RunMetrics]]:
-        """Pairs up the two builds' runs by seed. Skips a run that has no counterpart, as can happen after Ctrl-C."""
-        b_by_seed = {run.record.seed: run for run in self.select_runs_of_side("b")}
-        return [(a, b_by_seed[a.record.seed]) for a in self.select_runs_of_side("a") if a.record.seed in b_by_seed]
+        """Pairs up the first runs of each seed. Skips a run that has no counterpart, as can happen after Ctrl-C."""
+        a, b = (_select_first_runs(self.select_runs_of_side(side)) for side in "ab")
+        return [(run, b[seed]) for seed, run in a.items() if seed in b]
 
 
 class LimitStatus(StrEnum):

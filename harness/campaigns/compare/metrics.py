@@ -52,6 +52,7 @@ class RunMetrics(msgspec.Struct, frozen=True):
 
     record: RunResult
     metrics: dict[str, float]
+    known_signatures: frozenset[str] = frozenset()  # those of its failures that the marks of `--known` cover
 
 
 def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics:

@@ -4,8 +4,8 @@ Before the faults start, the two builds take turns to receive load, so that nois
 (see `workloads/alternating_load.py`).
 
 One pair of runs is not enough, because two clusters also differ by chance, for example in which node leads. So the runs
-are repeated until the measurements are as precise as the user requested, and while an excess of failures in B may
-be chance. `verdict.py` decides the outcome.
+are repeated until the measurements are as precise as the user requested. Further pairs then test each suspicion
+against B (see `violations.py`), with the faults under which B failed. `verdict.py` decides the outcome.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
@@ -39,9 +40,11 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
-from splitbrain.harness.campaigns.compare.violations import Excess
+from splitbrain.harness.campaigns.compare.violations import Excess, list_failures
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult, PlanRunner, run_job, run_test_for_build_comparison
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import (
@@ -67,7 +70,8 @@ from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 
 PERCENT_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
 DEFAULT_SEEDS = range(1, 13)
-DEFAULT_SPARE_SEEDS = range(13, 41)
+# Enough to blame a bug in 30 % of the runs, even if repeating its faults does not make it more frequent.
+DEFAULT_SPARE_SEEDS = range(13, 61)
 DEFAULT_TARGET_DIFFERENCE = 0.05
 # The length of the part of each run in which faults are injected. It is sized for a store that elects a leader within
 # one second.
@@ -83,14 +87,15 @@ class ComparisonSpec(msgspec.Struct, frozen=True):
     plan: Plan
     a: str
     b: str
-    seeds: Sequence[int] = DEFAULT_SEEDS  # Each seed is used for at most one pair of runs.
+    seeds: Sequence[int] = DEFAULT_SEEDS
     # How much worse than the baseline each metric of the tested build may be. For example, 0.2 means 20 %.
     limits: Mapping[str, float] = {}
     target_difference: float = DEFAULT_TARGET_DIFFERENCE
     # Whether to stop before the last seed, once there are enough runs for a clear result.
     stop_early: bool = True
-    spare_seeds: Sequence[int] = ()  # These are used only to decide whether B has more failures.
+    spare_seeds: Sequence[int] = ()  # Each allows one more pair of runs, which tests a suspicion against B.
     are_settings: bool = False  # `a` and `b` are NAME=VALUE, and not builds.
+    known: Sequence[KnownFailure] = ()
 
     def make_plans(self, plan: Plan) -> list[Plan]:
         """Returns the plans of A and B."""
@@ -163,13 +168,14 @@ def compare_builds(
     plan = validate_builds_and_make_run_plan(spec, progress)
     plan = replace(plan, name=f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}")
     runs: list[tuple[str, RunMetrics]] = []
-    pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
+    pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures, tests_suspicions=bool(spec.spare_seeds))
     for seed in choose_seeds(spec, pairs, progress):
         pair_plan = replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs))
         records = _run_both_builds(pair_plan, spec, pairs, runner)
-        for side, record in zip(COMPARISON_SIDES, records, strict=True):
+        for side, own_plan, record in zip(COMPARISON_SIDES, spec.make_plans(plan), records, strict=True):
             progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.headline}")
-            runs.append((side, compute_run_performance_metrics(record, _make_plan_for_side(plan, side))))
+            run = compute_run_performance_metrics(record, _make_plan_for_side(plan, side))
+            runs.append((side, replace(run, known_signatures=_find_known_signatures(record, own_plan, spec.known))))
         if any(record.is_interrupted for record in records):
             break
     folder = Path(plan.out).absolute() / plan.name
@@ -182,20 +188,40 @@ def choose_seeds(spec: ComparisonSpec, pairs: PairedRuns, progress: ProgressRepo
     """Yields seeds until the comparison can stop. The caller adds the runs of each seed to `pairs`."""
     total = len(spec.seeds) + len(spec.spare_seeds)
     for done, seed in enumerate(chain(spec.seeds, spec.spare_seeds)):
-        a, b = pairs.split_by_build()
-        question = Excess(b.failures, a.failures).find_open_question(total - done)
-        # In a campaign, the marks decide whether a failure is new.
-        if question and not pairs.find_new_signatures:
-            doubt = f"so far B had {question} more often, which may be chance"
-            progress.print_message(f"compare: pair {done + 1} of at most {total}, seed {seed}; {doubt}")
-        elif done >= len(spec.seeds):
-            return
-        elif spec.stop_early and is_comparison_decided(pairs, spec.limits, spec.target_difference):
-            progress.print_message("compare: these runs are enough to detect a difference of the requested size")
-            return
-        else:
+        is_measured = done >= len(spec.seeds) or (
+            spec.stop_early and is_comparison_decided(pairs, spec.limits, spec.target_difference)
+        )
+        if not is_measured:
             progress.print_message(f"compare: pair {done + 1} of {len(spec.seeds)}, seed {seed}")
-        yield seed
+            yield seed
+        elif suspicions := _find_suspicions_by_seed(pairs):
+            run_counts = Counter(run.record.seed for _, run in pairs.runs)
+            failed_seed = min(suspicions, key=run_counts.__getitem__)
+            # In the simulator, a repeated seed would only give the same two runs again.
+            chosen = failed_seed if pairs.tests_suspicions and spec.plan.cluster != "sim" else seed
+            doubt = f"so far B had {suspicions[failed_seed]} more often, which may be chance"
+            progress.print_message(f"compare: pair {done + 1} of at most {total}, seed {chosen}; {doubt}")
+            yield chosen
+        else:
+            if done < len(spec.seeds):
+                progress.print_message("compare: these runs are enough to detect a difference of the requested size")
+            return
+
+
+def _find_suspicions_by_seed(pairs: PairedRuns) -> dict[int, str]:
+    if pairs.find_new_signatures:
+        return {}  # In a campaign, the marks decide whether a failure is new.
+    a, b = pairs.split_by_build()
+    return Excess(b.failures, a.failures, tests_suspicions=pairs.tests_suspicions).find_suspicions_by_seed()
+
+
+def _find_known_signatures(record: RunResult, plan: Plan, known: Sequence[KnownFailure]) -> frozenset[str]:
+    findings = (*record.findings, *record.symptoms)
+    return frozenset(
+        each.signature
+        for each in list_failures(record)
+        if Target.of(plan).find_sighting(each.signature, record.observation, findings).judge(known) == GroupStatus.KNOWN
+    )
 
 
 def _write_comparison_files(comparison: Comparison, folder: Path) -> None:

@@ -1,8 +1,8 @@
 """Decides whether a tested build (B) passes its comparison with a baseline build (A), and explains why.
 
-B fails if it has an exclusive failure (see `violations.py`), and either A has no failure or chance is ruled out. B also
-fails if it has a failure far more often than A, or exceeds a limit that the user has set, such as "at most 20 %
-slower". Without one, a slower build passes.
+B fails if it has an exclusive failure (see `violations.py`), or a failure far more often than A, and chance is ruled
+out. If the user has fixed the seeds and A has no failure, one exclusive failure is enough. B also fails if it exceeds a
+limit that the user has set, such as "at most 20 % slower". Without one, a slower build passes.
 """
 
 from __future__ import annotations
@@ -106,6 +106,7 @@ def _decide_outcome_and_lines(
         headline or _describe_which_build_is_better(pairs, alpha),
         _describe_violation_counts(a, b),
         *_describe_failures(a, b),
+        *_describe_repeats(b),
         *details,
         *_describe_metric_differences(a, b, ratios, differing),
         *_describe_limit_statuses(limit_statuses, limits),
@@ -116,7 +117,7 @@ def _decide_outcome_and_lines(
 def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
     """Returns the outcome apart from limits, a headline if B has a failure of its own, and further lines."""
     a, b = pairs.split_by_build()
-    excess = Excess(b.failures, a.failures)
+    excess = Excess(b.failures, a.failures, tests_suspicions=pairs.tests_suspicions)
     first = next((each.describe() for each in excess.significant or excess.failures), None)
     headline = first and f"only {b.name} had {first}"
     if pairs.find_new_signatures and b.violation_count:
@@ -126,8 +127,10 @@ def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
     if excess.significant:
         return Outcome.VIOLATION, headline, []
     advice = "try more --seeds, or other --faults"
+    if pairs.tests_suspicions:
+        advice = "try a longer --time, or other --faults"
     doubt = f"these runs are too few to rule out that {a.name} has it too: {advice}"
-    if excess.failures and not a.violation_count:
+    if excess.failures and not a.violation_count and not pairs.tests_suspicions:
         return Outcome.VIOLATION, headline, [doubt]
     if excess.more_frequent:
         return Outcome.VIOLATION, f"{b.name} had {excess.more_frequent[0]} far more often", []
@@ -154,7 +157,7 @@ def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, list[
             reasons = [run.record.reasons[0] for run in build.runs[:1]]
             return outcome, [f"no run of {build.name} was conclusive", *reasons]
     conclusive_pairs = sum(all(map(is_run_conclusive, pair)) for pair in pairs.complete_pairs)
-    planned_pairs = max(a.run_count, b.run_count)
+    planned_pairs = max(len(a.measured_runs), len(b.measured_runs))
     if 2 * conclusive_pairs > planned_pairs:
         return None
     prefix = f"only {conclusive_pairs} of {format_count(planned_pairs, 'pair')} of runs were"
@@ -186,6 +189,8 @@ def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
         return f"{b.name} is worse in one way and {better} in another" if better else f"{b.name} is worse"
     if better:
         return f"{b.name} {better}"
+    if b.violation_count and not a.violation_count:
+        return f"{b.name} had only known failures"
     if b.violation_count:
         return "both fail, and neither is clearly worse"
     return "no difference shown" if 0 < ratios[PRIMARY_METRIC].pairs < MIN_PAIRS else "no difference"
@@ -218,9 +223,15 @@ def _describe_violation_counts(a: BuildRuns, b: BuildRuns) -> str:
 def _describe_failures(a: BuildRuns, b: BuildRuns) -> Iterator[str]:
     counts = sorted(count_failures(a.failures, b.failures), key=lambda count: (count.a > 0, count.a - count.b))
     for count in counts[:MAX_FAILURES_IN_MESSAGE]:
-        yield f"{count.signature} in {format_count(count.a, 'run')} of A and {count.b} of B"
+        mark = " (known)" if all(build.failures.is_known(count.signature) for build in (a, b)) else ""
+        yield f"{count.signature}{mark} in {format_count(count.a, 'run')} of A and {count.b} of B"
     if omitted := counts[MAX_FAILURES_IN_MESSAGE:]:
         yield f"compare.json has {format_count(len(omitted), 'more failure')}"
+
+
+def _describe_repeats(b: BuildRuns) -> Iterator[str]:
+    if repeats := b.run_count - len(b.measured_runs):
+        yield f"{format_count(repeats, 'pair')} of runs repeated faults under which {b.name} had failed"
 
 
 def _describe_metric_differences(
@@ -299,6 +310,8 @@ def _build_table_rows(a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio]) -
         )
         rows.append(ComparisonRow(outcome.value, "share of runs", share_a, share_b))
     for metric in METRICS:
-        mean_a, mean_b = (estimate_geometric_mean([run.metrics[metric.key] for run in build.runs]) for build in (a, b))
+        mean_a, mean_b = (
+            estimate_geometric_mean([run.metrics[metric.key] for run in build.measured_runs]) for build in (a, b)
+        )
         rows.append(ComparisonRow(metric.name, metric.unit, mean_a, mean_b, ratios[metric.key]))
     return rows

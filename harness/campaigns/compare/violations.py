@@ -2,16 +2,19 @@
 
 A failure is *exclusive* to a build if no failure of the other build covers it, under the conditions that the other
 build's runs support. One bug takes several forms, so a rare form is often exclusive by chance. Symptoms count like any
-other violation: that another one explains them is a guess.
+other violation: that another one explains them is a guess. A known failure is never exclusive.
 
 A second bug may spread over several signatures, so exclusive failures also count together. Unless they are related, the
 first run with each is left out: that run made it exclusive, and many rare forms would add up to a false accusation.
+
+A *suspicion* is a failure that is exclusive to a build, or more frequent in it, as long as that may be chance. If
+suspicions get further runs, the run that raised one is no evidence for it.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
@@ -38,8 +41,7 @@ from splitbrain.harness.util.stats import fisher_exact_p_value
 BLAME_LEVEL = 0.001
 EXCLUSIVE_BLAME_LEVEL = 0.002  # Chance has fewer tries here: a failure's first run in the other build ends them.
 DOUBT_LEVEL = 0.05
-# Further runs are made if they would decide a failure that is this many times as frequent as it has been so far.
-HOPED_RATE_FACTOR = 2
+ANY_VIOLATION = "violations"
 
 
 class FailureCount(msgspec.Struct, frozen=True):
@@ -64,8 +66,16 @@ class ExclusiveFailure(NamedTuple):
 class BuildFailures:
     """The failures in each run of one build. A run without a verdict is no evidence that a failure stays away."""
 
-    def __init__(self, results: Sequence[RunResult]) -> None:
-        self.by_run = [_list_failures(each) for each in results if each.outcome in {Outcome.PASS, Outcome.VIOLATION}]
+    def __init__(self, results: Sequence[RunResult], known_by_run: Sequence[Collection[str]] = ()) -> None:
+        self.seeds: list[int] = []
+        self.by_run: list[list[Failure]] = []
+        self.unmarked_by_run: list[list[Failure]] = []
+        for result, known in zip(results, known_by_run or [()] * len(results), strict=True):
+            if result.outcome in {Outcome.PASS, Outcome.VIOLATION}:
+                failures = list_failures(result)
+                self.seeds.append(result.seed)
+                self.by_run.append([_drop_offsets(each) for each in failures])
+                self.unmarked_by_run.append([_drop_offsets(each) for each in failures if each.signature not in known])
         self.signatures = list(dict.fromkeys(failure.signature for run in self.by_run for failure in run))
         observations = [result.observation for result in results if result.observation]
         self._expected: list[Failure] = []
@@ -73,17 +83,21 @@ class BuildFailures:
             evidence = learn_conditions([signature], observations if needs_conditions(signature) else [])
             # A setting may be the very thing that is compared.
             conditions = replace(evidence.conditions, settings=())
-            self._expected += [Failure(form, conditions) for form in (signature, *list_other_forms(signature))]
+            self._expected += [Failure(form, conditions) for form in _list_forms(signature)]
 
     def count_runs(self, signature: str) -> int:
         return sum(any(failure.signature == signature for failure in run) for run in self.by_run)
+
+    def is_known(self, signature: str) -> bool:
+        """Returns whether the marks cover every run that had this signature."""
+        return all(failure.signature != signature for run in self.unmarked_by_run for failure in run)
 
     def count_covering_runs(self, signature: str) -> int:
         """Also counts the runs with a wider signature, or with one of which this is another form."""
         covering = {
             own
             for own in self.signatures
-            for form in (own, *list_other_forms(own))
+            for form in _list_forms(own)
             if match_failure(Failure(form), Failure(signature)) is Match.SAME
         }
         return sum(any(failure.signature in covering for failure in run) for run in self.by_run)
@@ -102,10 +116,12 @@ class BuildFailures:
 class Excess:
     """The failures that are exclusive to a build, decided and frequent ones first, and those it has more often."""
 
-    def __init__(self, own: BuildFailures, other: BuildFailures) -> None:
+    def __init__(self, own: BuildFailures, other: BuildFailures, *, tests_suspicions: bool = False) -> None:
+        self._own = own
+        self._ignored_hits = 1 if tests_suspicions else 0
         self._run_counts = len(other.by_run), len(own.by_run)
-        own_runs = [other.list_uncovered(run) for run in own.by_run]
-        other_runs = [own.list_uncovered(run) for run in other.by_run]
+        self._exclusive_by_run = own_runs = [other.list_uncovered(run) for run in own.unmarked_by_run]
+        other_runs = [own.list_uncovered(run) for run in other.unmarked_by_run]
         self.failures = [
             ExclusiveFailure(
                 signature,
@@ -121,34 +137,40 @@ class Excess:
         self.significant = self._list_significant()
 
         hits = {name: (other.count_covering_runs(name), own.count_runs(name)) for name in own.signatures}
-        hits["violations"] = sum(map(bool, other.by_run)), sum(map(bool, own.by_run))
-        self.more_frequent = [name for name in hits if self._compute_chance(*hits[name]) < BLAME_LEVEL]
+        hits[ANY_VIOLATION] = sum(map(bool, other.by_run)), sum(map(bool, own.by_run))
+        self.more_frequent = [name for name in hits if self._can_blame(*hits[name], BLAME_LEVEL)]
         self.maybe_more_frequent = [name for name in hits if self._compute_chance(*hits[name]) < DOUBT_LEVEL]
 
-    def find_open_question(self, further_pairs: int) -> str | None:
-        """Returns a failure for which further runs may yet blame the build, unless it is to blame already."""
-        if self.significant or self.more_frequent:
-            return None
-        names = [*(each.describe() for each in self._list_significant(further_pairs)), *self.maybe_more_frequent]
-        return next(iter(names), None)
+    def find_suspicions_by_seed(self) -> dict[int, str]:
+        """There are none if the build is to blame already, or if the other has no run to compare with."""
+        if self.significant or self.more_frequent or not all(self._run_counts):
+            return {}
+        suspicions = {}
+        for seed, run, exclusive in zip(self._own.seeds, self._own.by_run, self._exclusive_by_run, strict=True):
+            seen = {name for failure in run for name in (failure.signature, ANY_VIOLATION)}
+            names = [each.describe() for each in self.failures if each.signature in exclusive]
+            names += [name for name in self.maybe_more_frequent if name in seen]
+            if names:
+                suspicions[seed] = names[0]
+        return suspicions
 
-    def _list_significant(self, further_pairs: int = 0) -> list[ExclusiveFailure]:
+    def _list_significant(self) -> list[ExclusiveFailure]:
         significant = [
             each
             for each in self.failures
-            if self._compute_chance(0, each.runs, further_pairs) < EXCLUSIVE_BLAME_LEVEL
-            or self._compute_chance(each.related_runs_of_other, each.related_runs, further_pairs) < BLAME_LEVEL
+            if self._can_blame(0, each.runs, EXCLUSIVE_BLAME_LEVEL)
+            or self._can_blame(each.related_runs_of_other, each.related_runs, BLAME_LEVEL)
         ]
-        if not significant and self._compute_chance(*self._repeats, further_pairs) < EXCLUSIVE_BLAME_LEVEL:
+        if not significant and self._compute_chance(*self._repeats) < EXCLUSIVE_BLAME_LEVEL:
             return [each for each in self.failures if each.runs > 1]
         return significant
 
-    def _compute_chance(self, other_hits: int, hits: int, further_pairs: int = 0) -> float:
+    def _can_blame(self, other_hits: int, hits: int, level: float) -> bool:
+        return self._compute_chance(other_hits, hits, min(hits, self._ignored_hits)) < level
+
+    def _compute_chance(self, other_hits: int, hits: int, ignored_hits: int = 0) -> float:
         other_runs, own_runs = self._run_counts
-        if not (other_runs and own_runs):
-            return 1.0
-        hits += math.floor(further_pairs * min(1, HOPED_RATE_FACTOR * hits / own_runs))
-        return fisher_exact_p_value((other_hits, hits), (other_runs + further_pairs, own_runs + further_pairs))
+        return fisher_exact_p_value((other_hits, hits - ignored_hits), (other_runs, own_runs - ignored_hits))
 
 
 def count_failures(a: BuildFailures, b: BuildFailures) -> list[FailureCount]:
@@ -163,14 +185,21 @@ def list_more_frequent_forms(own: BuildFailures, other: BuildFailures) -> list[s
     return [count.signature for count in counts if fisher_exact_p_value((count.a, count.b), tries) < BLAME_LEVEL]
 
 
-def _list_failures(result: RunResult) -> list[Failure]:
+def list_failures(result: RunResult) -> list[Failure]:
     if result.outcome != Outcome.VIOLATION:
         return []
     if result.observation and result.observation.sightings:
-        failures = [sighting.failure for sighting in result.observation.sightings]
-    else:
-        failures = [*map(Failure, compute_violation_signatures(result.findings)), *map(identify, result.symptoms)]
-    return [Failure(drop_offsets(failure.signature), failure.conditions) for failure in failures]
+        return [sighting.failure for sighting in result.observation.sightings]
+    return [*map(Failure, compute_violation_signatures(result.findings)), *map(identify, result.symptoms)]
+
+
+@lru_cache(maxsize=1024)
+def _list_forms(signature: str) -> tuple[str, ...]:
+    return signature, *list_other_forms(signature)
+
+
+def _drop_offsets(failure: Failure) -> Failure:
+    return Failure(drop_offsets(failure.signature), failure.conditions)
 
 
 def _count_repeats(runs: Sequence[dict[str, ConditionSet]]) -> int:

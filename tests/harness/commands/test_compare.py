@@ -13,6 +13,7 @@ from splitbrain.harness.commands import compare as compare_command
 from splitbrain.harness.util.progress import ProgressReporter
 from tests.support.harness.cli import RunCli
 from tests.support.harness.comparison_samples import compare_measured_runs, make_runs_with_slowdown
+from tests.support.harness.scripted_comparison import compare_scripted
 
 
 @pytest.mark.parametrize(
@@ -45,6 +46,21 @@ def test_target_difference_must_be_a_positive_percentage(splitbrain: RunCli, val
     result = splitbrain("compare", "current", "current", "--see", value)
     assert result.returncode == 2
     assert "--see must be a difference like 5%" in result.stderr
+
+
+def test_known_failures_come_from_a_file_that_must_exist(
+    splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def compare(spec: ComparisonSpec, _progress: ProgressReporter) -> Comparison:
+        return compare_scripted(lambda plan: ["lost-update"] if plan.build == "new" else [], spec)
+
+    monkeypatch.setattr(compare_command, "compare_builds", compare)
+    file = tmp_path / "known.toml"
+    command = ("compare", "old", "new", "--seeds", "1", "--known", str(file))
+    assert splitbrain(*command).returncode == 2
+    for text, status in (("[[", 2), ("", 1), ('[[failure]]\nsignature = "lost-update"', 0)):
+        file.write_text(text)
+        assert splitbrain(*command).returncode == status
 
 
 def test_long_build_names_are_not_truncated_on_a_narrow_terminal(

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from pathlib import Path
 from random import Random
 
-from splitbrain.harness.campaigns.compare.comparison_result import Comparison, PairedRuns
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
-from splitbrain.harness.campaigns.compare.paired_runs import DEFAULT_SPARE_SEEDS, ComparisonSpec, choose_seeds
-from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
+from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec, choose_seeds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
-from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.comparison_samples import (
     compare_measured_runs,
@@ -24,33 +19,15 @@ from tests.support.harness.comparison_samples import (
     pair_up_runs,
 )
 from tests.support.harness.fake_campaign import INCONCLUSIVE_CHECK
+from tests.support.harness.scripted_comparison import make_finding, simulate_comparison
 from tests.support.sampling import seeds
 
 STALE, LOST = "stale-read/follower", "lost-update"
 FIRST_BUG = {STALE: 0.6, "stale-or-lost": 0.25, "stale-read/leader": 0.1, "wrong-sum": 0.03}  # the rate of each form
 
 
-def make_finding(signature: str) -> Finding:
-    return Finding(Outcome.VIOLATION, Check.HISTORY, *signature.split("/"), subject="append", promise="linearizable")
-
-
 def make_runs(count: int, *signatures: str) -> list[RunMetrics]:
     return [make_measured_run(*map(make_finding, signatures), seed=seed) for seed in range(count)]
-
-
-def simulate_comparison(rates_a: Mapping[str, float], rates_b: Mapping[str, float], rng: Random) -> Comparison:
-    """Uses the default options, and builds of equal speed."""
-    runs: list[tuple[str, RunMetrics]] = []
-    pairs = PairedRuns("A", "B", runs)
-    for seed in choose_seeds(
-        ComparisonSpec(Plan(), "A", "B", spare_seeds=DEFAULT_SPARE_SEEDS), pairs, SilentProgress()
-    ):
-        for side, rates in (("a", rates_a), ("b", rates_b)):
-            findings = [make_finding(signature) for signature, rate in rates.items() if rng.random() < rate]
-            run = make_measured_run(*findings, seed=seed)
-            run.metrics.update({key: value * rng.lognormvariate(0, 0.03) for key, value in run.metrics.items()})
-            runs.append((side, run))
-    return decide_build_comparison_verdict(pairs, Path("/nowhere"), {})
 
 
 def test_second_bug_in_half_of_the_runs_fails_the_comparison() -> None:
@@ -63,8 +40,7 @@ def test_second_bug_in_half_of_the_runs_fails_the_comparison() -> None:
 def test_failing_build_is_not_blamed_against_itself() -> None:
     comparisons = [simulate_comparison(FIRST_BUG, FIRST_BUG, Random(seed)) for seed in seeds(100)]
     blamed = [each for each in comparisons if each.outcome == Outcome.VIOLATION or "is worse" in each.lines[0]]
-    assert len(blamed) <= 1 + len(comparisons) // 100  # Seed 6 happens to give B a rare form 8 times, and A never.
-    assert max(len(each.seeds) for each in comparisons) <= 40
+    assert len(blamed) <= 1 + len(comparisons) // 100
 
 
 def test_forms_of_one_bug_count_together() -> None:
