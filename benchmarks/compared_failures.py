@@ -19,8 +19,10 @@ from tests.support.harness.scripted_comparison import Rates, simulate_comparison
 TRIALS = 200
 LOST, STALE = "lost-update", "stale-read/follower"
 TEN_BUGS = {f"rule-{number}": 0.07 for number in range(10)}
+FOUR_FORMS = {STALE: 0.6, "stale-or-lost": 0.25, "stale-read/leader": 0.1, "wrong-sum": 0.03}
 CASES: dict[str, tuple[Rates, Rates]] = {
     **{f"itself, {percent} %": ({LOST: percent / 100}, {LOST: percent / 100}) for percent in (2, 7, 15, 60)},
+    "itself, 60 %, with three rarer forms": (FOUR_FORMS, FOUR_FORMS),
     "itself, ten bugs of 7 %": (TEN_BUGS, TEN_BUGS),
     "only B, 30 %": ({}, {LOST: 0.3}),
     "only B, 30 %, beside a shared 15 %": ({STALE: 0.15}, {STALE: 0.15, LOST: 0.3}),

@@ -201,3 +201,13 @@ def test_each_build_expects_its_own_earlier_violations(plan: Plan, monkeypatch: 
     monkeypatch.setattr(paired_runs, "LocalProcessPool", lambda **options: InlinePool(options["job_runner"]))
     compare_builds(ComparisonSpec(plan, BUGGY_BUILD, "current", (1, 2)), SilentProgress())
     assert received == {BUGGY_BUILD: ("stale-read/follower",), "current": ()}
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_further_pair_has_the_faults_of_the_failed_run_and_folders_of_its_own(plan: Plan) -> None:
+    spec = ComparisonSpec(plan, "current", BUGGY_BUILD, (1,), spare_seeds=(2,))
+    comparison = compare_builds(spec, SilentProgress(), run_plan)
+    schedules = [file.read_text() for file in Path(comparison.folder).glob("*/schedule.json")]
+    assert (len(schedules), len(set(schedules))) == (4, 1)
+    assert [run.outcome for run in comparison.runs] == [Outcome.PASS, Outcome.VIOLATION] * 2
