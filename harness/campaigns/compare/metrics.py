@@ -72,7 +72,8 @@ def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics
     is_during_faults = operations["start"] >= (plan.baseline_ns if plan.side and plan.faults else 0)
     metrics["availability"] = has_response[is_during_faults].mean() if is_during_faults.any() else has_response.mean()
     metrics["failover"] = outages.loc[outages["kind"] == "leader-kill", "seconds"].astype("float64").median()
-    metrics |= _measure_speed(operations[has_response], float(operations["end"].max()), Path(record.run), plan)
+    if has_response.any():
+        metrics |= _measure_speed(operations[has_response], float(operations["end"].max()), Path(record.run), plan)
     return RunMetrics(record, metrics)
 
 

@@ -73,3 +73,14 @@ def test_busy_time_includes_operations_that_run_past_the_end_of_a_turn() -> None
     """Two rounds of 66 ms start within a turn of 100 ms. So do two rounds of 50 ms, which must count as faster."""
     spans = [(turn + start, turn + start + 66) for turn in (0, 200) for start in (0, 0, 66, 66)]
     assert _busy_time_ns(pd.DataFrame(spans, columns=["start", "end"])) == 4 * 66
+
+
+def test_run_that_ended_before_any_response_has_no_speed(tmp_path: Path) -> None:
+    (tmp_path / "tables").mkdir()
+    operations = pd.DataFrame([{"f": "cas", "type": "info", "error": "", "latency": None, "start": 0, "end": None}])
+    operations.astype({"end": "Int64"}).to_parquet(tmp_path / "tables" / "operations.parquet")
+    (tmp_path / "tables" / "unavailability.csv").write_text("kind,seconds\n")
+    record = replace(make_result_with_findings(Plan()), run=str(tmp_path))
+    metrics = compute_run_performance_metrics(record, Plan()).metrics
+    assert metrics["availability"] == 0
+    assert math.isnan(metrics["p50"])
