@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from functools import cache
 from random import Random
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -85,7 +85,7 @@ def _plan_pool() -> list[Schedule]:
     for seed in range(POOL_SIZE):
         faults, attempts = plan_chaos_schedule(replace(PLAN, seed=seed), coverage), []
         for fault in faults[: round(len(faults) * REACHED_SHARE)]:
-            seconds = FAULT_SECONDS.get(fault.family, (fault.until - fault.at) / SECOND)
+            seconds = FAULT_SECONDS.get(fault.family, (cast("int", fault.until) - cast("int", fault.at)) / SECOND)
             attempts.append(FaultAttempt(format_fault_type_and_variant(fault), seconds, True))
         coverage.add_run(SearchRunRecord(SearchTotals(1, PLAN.seconds), attempts))
         pool.append([_list_given(attempt.kind) for attempt in attempts])

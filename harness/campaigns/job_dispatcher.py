@@ -6,6 +6,7 @@ import contextlib
 import time
 from collections import Counter
 from pathlib import Path
+from statistics import median_low
 
 from msgspec.structs import replace
 
@@ -37,6 +38,7 @@ OUTPUT_INTERVAL_FACTOR = 20.0
 CAMPAIGN_INTERRUPTED_MESSAGE = (
     "interrupted: running clusters end their faults and are checked; the same command runs the other seeds"
 )
+RECENT_JOBS = 5
 
 
 class JobDispatcher:
@@ -137,8 +139,7 @@ class JobDispatcher:
     def _has_reached_limit(self) -> bool:
         """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
         campaign, budget_seconds, results = self._campaign, self._metadata.budget_seconds, self._results
-        # The next run may be of any cell, and must end in time.
-        reserved = max((records[-1].wall_seconds for records in results.records_by_cell if records), default=0.0)
+        reserved = self._estimate_next_run_seconds()
         if self._with_experiments:
             reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
         return bool(
@@ -146,6 +147,16 @@ class JobDispatcher:
             or (campaign.runs and self._started_seed_count >= campaign.runs)
             or (campaign.stop_after and self._results.violation_count >= campaign.stop_after)
         )
+
+    def _estimate_next_run_seconds(self) -> float:
+        """Returns 0 while a cell lacks its least number of runs, which matter more than ending in time."""
+        estimates = [0.0]
+        for index in self._scheduler.find_unfinished_cells():
+            if self._results.tallies[index].run_count < self._metadata.cells[index].min_runs:
+                return 0.0
+            if latest := self._results.records_by_cell[index][-RECENT_JOBS:]:
+                estimates.append(median_low(record.wall_seconds for record in latest))
+        return max(estimates)
 
     def _update_progress_bar(self) -> None:
         elapsed_seconds = self._elapsed_seconds

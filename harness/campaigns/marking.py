@@ -19,7 +19,7 @@ from splitbrain.harness.adapters.declarations.varied_settings import extract_opt
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, MarkFormat, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
-from splitbrain.harness.campaigns.rates import Sample, measure_rates
+from splitbrain.harness.campaigns.rates import Sample, update_rates
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
@@ -81,7 +81,7 @@ class Marker:
                     self.marked.add(position)
 
     def learn_rates(self, samples: Sequence[Sample]) -> None:
-        """Only a group's id replaces a usual rate, so that marking all failures every morning hides no slow rise."""
+        """Only a group's id raises a usual rate, so that marking all failures every morning hides no slow rise."""
         for position in self.marked:
             entry = self.entries[position]
             if position not in self._named and entry.format != MarkFormat.CRASH_SITES:
@@ -90,10 +90,8 @@ class Marker:
             needs = entry.conditions if entry.faults else learn_from_nights(entry.signatures, self._nights).conditions
             fixed = extract_option_names([setting for each in samples for setting in each.target.settings])
             varied = select_settings(needs.settings, extract_option_names(needs.settings) - fixed)
-            tonight = {rate.setup: rate for rate in measure_rates(entry, samples, replace(needs, settings=varied))}
-            usual = {rate.setup: rate for rate in entry.rates}
-            rates = usual | tonight if position in self._named else tonight | usual
-            self.entries[position] = replace(entry, rates=tuple(rates[setup] for setup in sorted(rates)))
+            rates = update_rates(entry, samples, replace(needs, settings=varied), accepts_rise=position in self._named)
+            self.entries[position] = replace(entry, rates=rates)
 
     def _is_transient(self, name: str, entry: KnownFailure, sightings: Sequence[TargetSighting]) -> bool:
         marked = set(select_settings(entry.settings, {name}))

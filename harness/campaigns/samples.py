@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE
 from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
 from splitbrain.harness.campaigns.rates import JudgedRun, Sample
+from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.search.chaos_planner import PLANNER_VERSION
@@ -23,19 +24,22 @@ class _StoredSamples(msgspec.Struct):
 
 
 def collect_samples(results: CampaignResults) -> list[Sample]:
-    """Regressions and scenarios are left out, since they were chosen for failing."""
-    cells_by_setup: dict[tuple[str, str], list[int]] = {}
-    for index, cell in enumerate(results.cells):
-        if not (cell.regression or cell.scenario):
-            cells_by_setup.setdefault((_name_setup(cell.plan), cell.plan.target_name), []).append(index)
-    target_counts = Counter(setup for setup, _ in cells_by_setup)
+    """Regressions, scenarios and planted bugs are left out, since they were chosen for failing."""
+    plans = {
+        index: cell.plan
+        for index, cell in enumerate(results.cells)
+        if not (cell.regression or cell.scenario or cell.plan.build.startswith("bug:"))
+    }
+    cells_by_setup: dict[str, list[int]] = {}
+    for index, plan in plans.items():
+        peers = [other for other in plans.values() if other.system == plan.system]
+        cells_by_setup.setdefault(_name_setup(plan, peers), []).append(index)
     samples = []
-    for (setup, target), indexes in cells_by_setup.items():
-        runs: Counter[JudgedRun] = sum((results.tallies[index].judged_runs for index in indexes), Counter())
-        seconds = math.ceil(max(_find_run_seconds(results, index) for index in indexes))
-        # A build or a setting is named only if it must be, since that of a nightly build changes every night.
-        name = f"{setup}, {target}" if target_counts[setup] > 1 else setup
-        samples.append(Sample(results.targets[indexes[0]], name, seconds, list(runs.items())))
+    for setup, indexes in cells_by_setup.items():
+        counts = {index: results.tallies[index].judged_runs for index in indexes}
+        if runs := sum(counts.values(), Counter[JudgedRun]()):
+            seconds = sum(_find_run_seconds(results, index) * own.total() for index, own in counts.items())
+            samples.append(Sample(results.targets[indexes[0]], setup, round(seconds / runs.total()), [*runs.items()]))
     return samples
 
 
@@ -46,10 +50,13 @@ def read_samples(folder: Path) -> list[Sample]:
         return []
 
 
-def _name_setup(plan: Plan) -> str:
+def _name_setup(plan: Plan, peers: Sequence[Plan]) -> str:
+    """Leaves out the build and the settings that all peers share, since those of a nightly build change every night."""
     usual = Plan()
+    build = plan.build if any(peer.build != plan.build for peer in peers) else usual.build
+    options = omit_secret_settings(each for each in plan.options if any(each not in peer.options for peer in peers))
     label = format_campaign_configuration_label(
-        replace(plan, build=usual.build, options=(), seconds=usual.seconds, block=usual.block)
+        replace(plan, build=build, options=options, seconds=usual.seconds, block=usual.block)
     )
     return f"{label}, planner {PLANNER_VERSION}" if CHAOS in plan.faults else label
 

@@ -219,7 +219,10 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
             continue
         yield f"{subject} covers {f'runs with {entry.conditions.describe()}' if entry.conditions else 'all runs'}"
         if entry.nodes:
-            yield f"  it is limited to nodes = {list(entry.nodes)}"
+            yield f"  on clusters with nodes = {list(entry.nodes)}"
+        for rate in entry.rates:
+            if rate.failed:
+                yield f"  its usual rate is {rate.failed:,} of {format_count(rate.runs, 'run')} ({rate.setup})"
         for name in sorted(set(entry.any_value) - extract_option_names(entry.settings)):
             yield f"  it covers any value of {name}, which has changed between nights: to limit it, edit `settings`"
         if entry.is_unconditional:
@@ -270,6 +273,9 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
             runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
             message += f", but {runs} gave no result: {summary.first_no_result_reason}"
         print_plain(message)
+    elif summary.runs_without_result:
+        runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
+        print_lines_with_label("no verdict", f"{runs}, such as: {summary.first_no_result_reason}")
     for group in groups:
         console.print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
         builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())

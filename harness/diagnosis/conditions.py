@@ -107,10 +107,13 @@ class ConditionSet(msgspec.Struct, frozen=True, omit_defaults=True):
         return join_with_and([*settings, *others]) if self else "no conditions"
 
 
-def find_typical_conditions(sightings: Sequence[ConditionSet]) -> set[Condition]:
+def find_typical_conditions(sightings: Counter[ConditionSet]) -> set[Condition]:
     """Returns those that more than two thirds of them had. A failure may have a second, rarer trigger."""
-    counts = Counter(condition for each in sightings for condition in each.expand())
-    return {condition for condition, count in counts.items() if 3 * count > 2 * len(sightings)}
+    counts: Counter[Condition] = Counter()
+    for conditions, count in sightings.items():
+        counts.update(dict.fromkeys(conditions.expand(), count))
+    total = sightings.total()
+    return {condition for condition, count in counts.items() if 3 * count > 2 * total}
 
 
 def describe_requests(kinds: Sequence[str]) -> str:

@@ -7,6 +7,7 @@ that show whether it is needed. The third run keeps it, so that it is still test
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -148,7 +149,7 @@ def _list_targets(
 
 def _spoils_many_runs(learned: LearnedFailure, history: SearchHistory) -> bool:
     """The runs that have avoided it do not count."""
-    typical = find_typical_conditions([seen.conditions for seen in learned.sightings.values()])
+    typical = find_typical_conditions(Counter(seen.conditions for seen in learned.sightings.values()))
     runs = [run for run in history.observations if not run.experiment and typical.isdisjoint(run.avoided)][-RATE_RUNS:]
     return sum(run.run in learned.sightings for run in runs) >= MIN_SPOILED_SHARE * len(runs)
 

@@ -64,7 +64,7 @@ def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary
 
 
 def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
-    """Summarizes a campaign in one or two sentences.
+    """Summarizes a campaign in a few sentences.
 
     They say how many comparisons of builds failed, and how many failures are new, known, or back after a supposed fix.
     """
@@ -73,6 +73,9 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
         sentences.append(f"{format_count(len(report.failed_comparisons), 'comparison')} failed.")
     if groups:
         sentences.append(_describe_group_counts(groups))
+    unjudged = report.results.run_count - sum(tally.judged_runs.total() for tally in report.results.tallies)
+    if unjudged > sum(report.tolerated_runs.values()):
+        sentences.append(f"{format_count(unjudged, 'run')} had no verdict.")
     return " ".join(sentences) or "Nothing failed."
 
 

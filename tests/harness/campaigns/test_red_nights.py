@@ -160,3 +160,40 @@ def test_campaign_ends_within_its_time_with_its_start(tmp_path, monkeypatch):
     runner = fake.FakeRunner(lambda _: spent.append(15.5))
     fake.run_fake_campaign(tmp_path, runner, Campaign("nightly", (Matrix(seeds="fresh"),), time="100s"))
     assert sum(spent) == 92
+
+
+def test_long_run_of_a_finished_combination_leaves_the_others_their_time(tmp_path):
+    def run(plan, *arguments):
+        return replace(fake.FakeRunner()(plan, *arguments), wall_seconds=10**6 if plan.seed == 1 else 1)
+
+    campaign = Campaign("nightly", (Matrix(seeds="1..1"), Matrix(seeds="fresh 5")), time="1d")
+    assert fake.run_fake_campaign(tmp_path, run, campaign).results.run_count == 6
+
+
+def test_rate_of_a_short_night_is_improved_by_a_long_one_and_never_replaces_it(tmp_path):
+    for runs, is_named in ((3, False), (40, False), (3, True)):
+        report = run_night(tmp_path, [STALE], runs)
+        entry = mark(tmp_path, report.groups[0].id if is_named else "all")
+    assert [rate.runs for rate in entry.rates] == [40]
+
+
+@pytest.mark.parametrize("change", [{}, {"builds": ("current", "bug:no-dedup")}])
+def test_rise_to_all_runs_shows_after_a_short_night(tmp_path, change):
+    run_night(tmp_path, [STALE] * 2, 20)
+    mark(tmp_path)
+    assert len(run_night(tmp_path, [STALE] * 40, 20, **change).rises) == 1
+
+
+def test_widened_mark_gets_a_rate_for_its_new_conditions(tmp_path):
+    run_night(tmp_path, [STALE] * 8, 20, avoiding=10)
+    assert mark(tmp_path).rates[0].needs.find_unmet(PAUSE)
+    run_night(tmp_path, [STALE], avoiding=40)
+    mark(tmp_path)
+    assert run_night(tmp_path, [STALE] * 40, avoiding=40).outcome == "violation"
+
+
+def test_triage_and_the_page_name_runs_without_a_verdict_beside_known_failures(tmp_path, capsys):
+    report = run_night(tmp_path, [STALE, BROKEN, BROKEN], 4)
+    mark(tmp_path)
+    assert "no free port" in capsys.readouterr().out
+    assert "2 runs had no verdict" in (report.folder / "index.html").read_text()
