@@ -111,7 +111,7 @@ def find_typical_conditions(sightings: Counter[ConditionSet]) -> set[Condition]:
     """Returns those that more than two thirds of them had. A failure may have a second, rarer trigger."""
     counts: Counter[Condition] = Counter()
     for conditions, count in sightings.items():
-        counts.update(dict.fromkeys(conditions.expand(), count))
+        counts.update(dict.fromkeys(sorted(conditions.expand()), count))
     total = sightings.total()
     return {condition for condition, count in counts.items() if 3 * count > 2 * total}
 

@@ -74,7 +74,7 @@ def test_stack_starts_at_the_bug(run_node, program, arguments, status, functions
         ("$0 append; exit $?", 139),
         ("$0 truncate; $0 append; exit $?", 139),
         ("$0 append; kill -SEGV $$", SEGV),
-        ("INIT=$PPID $0 daemon", SEGV),
+        ("WRAPPER=$$ $0 daemon", SEGV),
     ],
 )
 def test_crash_behind_a_wrapper(run_node, program, script, status):

@@ -77,7 +77,7 @@ int main(int count, char **arguments) {
     if (IS(bug, "inlined")) inlined();
     if (IS(bug, "serve")) serve();
     if (IS(bug, "private")) { prctl(PR_SET_DUMPABLE, 0); append_entry(); }
-    if (IS(bug, "daemon") && !fork()) { setsid(); while (getppid() != atoi(getenv("INIT"))) usleep(1000); work(0); }
+    if (IS(bug, "daemon") && !fork()) { setsid(); while (!kill(atoi(getenv("WRAPPER")), 0)) usleep(1000); work(0); }
     if (IS(bug, "thread")) { pthread_create(&thread, 0, work, 0); pthread_join(thread, 0); }
     if (IS(bug, "orphan")) { main_thread = pthread_self(); pthread_create(&thread, 0, outlive, 0); pthread_exit(0); }
     if (IS(bug, "threads")) { for (int i = 0; i < 8; i++) pthread_create(&thread, 0, work, 0); pause(); }
