@@ -149,8 +149,7 @@ def narrow_entry(entry: KnownFailure, nights: Iterable[TargetObservations]) -> K
     """Returns the entry with the further conditions that the evidence supports, if it is provisional."""
     if not entry.is_provisional:
         return entry
-    nights = [night for night in nights if entry.allows_settings(night.target.settings)]
-    nights = [night for night in nights if entry.allows_nodes(night.target.nodes)]
+    nights = [night for night in nights if night.target.is_within(entry)]
     # Other forms add evidence, unless another bug gives them too.
     supports = [
         each for names in (entry.signatures, entry.own_signatures) for each in learn_from_nights(names, nights).needed

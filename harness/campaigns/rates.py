@@ -87,7 +87,7 @@ def _measure_rates(entry: KnownFailure, samples: Iterable[Sample], needs: Condit
 
 def _is_about(entry: KnownFailure, target: Target) -> bool:
     is_same_store = any(parse_signature(name).store == target.prefix for name in entry.signatures)
-    return is_same_store and entry.allows_settings(target.settings) and entry.allows_nodes(target.nodes)
+    return is_same_store and target.is_within(entry)
 
 
 def _measure_rate(entry: KnownFailure, sample: Sample, needs: ConditionSet) -> UsualRate:

@@ -57,13 +57,17 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
             plan.target_name, prefix, omit_secret_settings(plan.options), 0 if plan.cluster == "sim" else plan.nodes
         )
 
+    def is_within(self, entry: KnownFailure) -> bool:
+        """Returns whether the entry can cover runs with these settings and nodes."""
+        return entry.allows_settings(self.settings) and entry.allows_nodes(self.nodes)
+
     def list_known_failures(self, known: Sequence[KnownFailure]) -> tuple[Failure, ...]:
         """Returns the failures that its search should avoid, without their prefix."""
         failures = []
         for entry in known:
             prefix, name = parse_signature(migrate_legacy_failure_signature(entry.signature))
-            is_relevant = prefix == self.prefix and not entry.planted and entry.allows_settings(self.settings)
-            if is_relevant and entry.allows_nodes(self.nodes) and entry.status == TriageStatus.KNOWN:
+            is_relevant = prefix == self.prefix and not entry.planted and self.is_within(entry)
+            if is_relevant and entry.status == TriageStatus.KNOWN:
                 failures.append(Failure(name, entry.conditions))
         return tuple(failures)
 
