@@ -26,7 +26,8 @@ from splitbrain.harness.util.units import SECOND
 # For how long a fault still counts after its end. For example, resetting a clock is another jump.
 EXCUSE_GRACE_NS = 2 * SECOND
 WORD_ABOUT_TIME = re.compile(
-    r"clock|skew|drift|systemtime|backward|expir|in the future|\b(time|timestamp|instant|lease|ntp)\b(?![=.])",
+    r"clock|skew|drift|systemtime|backward|expir|in the future|\b(time|timestamp|instant|ntp)\b(?![=.])"
+    r"|^(?=.*\blease\b).*(\blos[est]|renew|extend|keep.?alive|revoked|lapse|no longer|not found|timed? ?out)",
     re.IGNORECASE,
 )
 FAILS_FAST = "the store may exit by design (`fails_fast`)"

@@ -39,6 +39,8 @@ MAX_FINDINGS = 10
 MAX_KEPT_ERRORS = 100
 # The maximum number of errors to read from one section of a node's log, in case the node floods its log.
 MAX_REPORTS_PER_SPAN = 1000
+# In the condition of an assertion, `timeout` is a variable.
+SOURCE_CODE = re.compile(r"`[^`']*'|\w+ ?([=!<>]=|[<>]|&&) ?\w+|(!|->|\b[a-z]+[._(])[a-z][\w.]*")
 
 
 class LoggedError(msgspec.Struct, frozen=True):
@@ -122,7 +124,7 @@ def _list_asserting_exits(log: RunLog, logs: NodeLogs, found: Collection[LoggedE
     for each in log.recorded_exits:
         node, crash = each.event.node, read_crash(each.event.fields)
         has_asserted = crash.source <= Source.FATAL_LINE and FAILED_ASSERTION.search(crash.message)
-        is_harmless = NETWORK_ERROR.search(crash.message) or is_mild(crash.message)
+        is_harmless = NETWORK_ERROR.search(SOURCE_CODE.sub("", crash.message)) or is_mild(crash.message)
         if not has_asserted or is_harmless or each.excuse not in EXCUSES_WITHOUT_FAULT:
             continue
         if _is_ignored(LogError(0, crash), logs):

@@ -165,13 +165,16 @@ def test_exit_of_redis_is_one_finding_with_its_earlier_signature(run, output):
 @pytest.mark.parametrize(
     "output, is_excused",
     [
+        ("panic: lease 7 has two owners\n", False),
+        ("panic: lost the leader lease\n", True),
+        ("panic: lease 7 could not be renewed\n", True),
         ("renewed lease 7\napplying\n", False),
         ("thread 'main' panicked at src/lease.rs:1:2:\nno such entry\n", False),
         ("panic: mvcc: required revision is a future revision\n", False),
         ("thread 'main' panicked at src/a.rs:1:2:\nunwrap on an `Err` value: SystemTimeError(1.2s)\n", True),
         ("F0101 10:00:00.1 7 hybrid.cc:9] Too big clock skew\n    @ 0x1 main\n", True),
     ],
-    ids=range(5),
+    ids=range(8),
 )
 def test_clock_explains_an_abort_only_by_its_own_message(run, output, is_excused):
     run.add_fault("clock", TARGET, 3, 5)
