@@ -15,7 +15,8 @@ from splitbrain.harness.util.secrets.masking import mask_secrets, mask_strong_se
 
 MAX_LAST_WORDS = 10
 FOLDERS = re.compile(r"(?<![\w/])/\S*/")
-NUMBERS = re.compile(r"\b\w*\d\w*(?:[ ,.:/+-]+\w*\d\w*)*")
+# Without debug information, only its line may tell one Rust panic from another.
+NUMBERS = re.compile(r"(?<!\.rs:)\b\w*\d\w*(?:[ ,.:/+-]+\w*\d\w*)*")
 
 
 def name_exit(crash: Crash, status: int | None) -> str:

@@ -26,7 +26,7 @@ from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
 from splitbrain.harness.nodes.crashes.runtimes.native import BACKTRACE_FRAME, NATIVE
 from splitbrain.harness.nodes.crashes.runtimes.native_frames import make_frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import Runtime
-from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_site, find_site
+from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_relayed_error, doubt_site, find_site
 from splitbrain.harness.nodes.crashes.survival import (
     EFFECT,
     MAX_LATE_LINES,
@@ -89,7 +89,7 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
         if not each.is_survivable or _fits_signal(each.crash, exit_signal)
     ]
     chosen = min(suspects, key=lambda each: each.crash.source, default=None)
-    crash = chosen.crash if chosen else Crash(source=Source.NOWHERE)
+    crash = doubt_relayed_error(chosen.crash) if chosen else Crash(source=Source.NOWHERE)
     crash = replace(crash, kind=classify_crash(crash, fields))
     if exit_signal and not crash.stack:
         crash = _add_final_stack(crash, [lines for lines, is_fresh in streams if is_fresh])

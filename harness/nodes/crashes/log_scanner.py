@@ -16,6 +16,7 @@ from splitbrain.harness.nodes.crash_kinds import classify_logged_error
 from splitbrain.harness.nodes.crashes.record import Crash
 from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime
+from splitbrain.harness.nodes.crashes.site import doubt_relayed_error
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
     HOST_ERROR,
@@ -160,7 +161,7 @@ def _parse_error_report(
     crash, message = runtime.read(text), shorten_for_quoting(message)
     kind = classify_logged_error(message, may_be_deliberate=pattern.may_be_deliberate)
     crash = msgspec.structs.replace(crash, kind=kind, message=message, gist=crash.gist or (message,))
-    return LogError(line_start, crash, pattern, text)
+    return LogError(line_start, doubt_relayed_error(crash), pattern, text)
 
 
 def _find_matching_lines(

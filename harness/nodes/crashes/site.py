@@ -10,7 +10,9 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 
-from splitbrain.harness.nodes.crashes.record import Frame, Origin
+from msgspec.structs import replace
+
+from splitbrain.harness.nodes.crashes.record import Crash, Frame, Origin
 
 MAX_FRAMES = 64
 MIN_RECURSION = 5
@@ -26,6 +28,7 @@ HELPER = re.compile(
     r"|^(log\w?|output|new|wrap\w?|create|of|lambda|genexpr)$"
 )
 HELPER_CLASS = re.compile(r"(?i)(assert\w*|preconditions|invariants|ensure|verify|exception|logger|utils?)\W+\w+$")
+GO_PATH_ERROR = re.compile(r"\b(open|read|write|sync|l?stat|mkdir|remove|rename|truncate|close|seek)( \S*/\S*)+: ")
 
 
 def find_site(stack: Sequence[Frame], *, is_overflow: bool = False, is_silent_abort: bool = False) -> str:
@@ -42,8 +45,26 @@ def find_site(stack: Sequence[Frame], *, is_overflow: bool = False, is_silent_ab
     own = next((frame for frame in (frames[1:] if has_aborted else frames) if not _may_be_shared(frame)), first)
     # The frame before the caller is its direct callee, which differs if two wrongly suspected helpers share a third.
     names = dict.fromkeys(map(_name, (first, frames[max(0, frames.index(own) - 1)], own)))
-    is_certain = first.function and own.function and not HELPER.fullmatch(own.function)
+    is_interpreted = any(frame.function.startswith("v8::") for frame in stack)  # The store's own frames have no names.
+    is_certain = first.function and own.function and not (HELPER.fullmatch(own.function) or is_interpreted)
     return f"{'in' if is_certain else 'at'} {' from '.join(names)}" if all(names) else ""
+
+
+def find_site_across_projects(stack: Sequence[Frame], projects: Sequence[str], *, is_overflow: bool) -> str:
+    """Names the first frame of each project, for runtimes that do not show which of them is the store."""
+    site = find_site(stack, is_overflow=is_overflow)
+    starts: dict[str, int] = {}
+    for index, (frame, project) in enumerate(zip(stack, projects, strict=True)):
+        if frame.origin is Origin.STORE and not is_overflow:
+            starts.setdefault(project, index)
+    sites = filter(None, [site, *(find_site(stack[start:]) for start in list(starts.values())[1:])])
+    names = dict.fromkeys(name for each in sites for name in each.partition(" ")[2].split(" from "))
+    return site and f"{site.partition(' ')[0]} {' from '.join(names)}"
+
+
+def doubt_relayed_error(crash: Crash) -> Crash:
+    """Go's error about a file has no stack of its own. Only its path, which signatures hide, says where it arose."""
+    return replace(crash, site=doubt_site(crash.site)) if GO_PATH_ERROR.search(crash.message) else crash
 
 
 def doubt_site(site: str) -> str:

@@ -6,11 +6,12 @@ import re
 
 from splitbrain.harness.nodes.crashes.record import Crash, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import Runtime, choose_origin, match_stack
-from splitbrain.harness.nodes.crashes.site import find_site
+from splitbrain.harness.nodes.crashes.site import find_site_across_projects
 
 FRAME = re.compile(r"(?m)^ +at (?P<name>\w[^\n(]*[^\s(])\([^\n:]*\)(?: in (?P<file>.*):line (?P<line>\d+))?$")
 EXCEPTION = re.compile(r"\b(?:\w+\.)+\w*Exception\b(?:(?! ---> ).)*")
 STANDARD = re.compile(r"(System|Microsoft\.(Extensions|AspNetCore|Win32)|Interop|Serilog|NLog|log4net)[.+]")
+PROJECT = re.compile(r"^(\w+)\.\w.*\.")  # the outermost namespace
 # The compiler's names for lambdas and asynchronous methods, such as `Log+<Load>d__4.MoveNext`
 GENERATED = re.compile(r"[.+](?:<>c\w*[.+])?<+(\w+)>.*")
 
@@ -20,7 +21,8 @@ def read(text: str) -> Crash:
     if not matches:
         return Crash()
     stack, heading = tuple(map(_make_frame, matches)), text[: matches[0].start()]
-    site = find_site(stack, is_overflow=text.startswith("Stack overflow"))
+    projects = ["".join(PROJECT.findall(GENERATED.sub(r".\1", match["name"]))) for match in matches]
+    site = find_site_across_projects(stack, projects, is_overflow=text.startswith("Stack overflow"))
     return Crash(message=heading, gist=tuple(EXCEPTION.findall(heading)[-1:]), stack=stack, site=site)
 
 

@@ -6,7 +6,7 @@ import re
 
 from splitbrain.harness.nodes.crashes.record import Crash, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
-from splitbrain.harness.nodes.crashes.site import find_site
+from splitbrain.harness.nodes.crashes.site import find_site_across_projects
 
 # These always show a bug, whatever the input or the fault, even if the program only logs them.
 BUGS = "NullPointerException|AssertionError|ClassCastException|ConcurrentModificationException"
@@ -30,6 +30,7 @@ DEPENDENCY = re.compile(
     r"(org\.(rocksdb|agrona|lmdbjava|mapdb|xerial|jctools|eclipse|springframework)|io\.(grpc|vertx)|it\.unimi"
     r"|com\.(google|fasterxml|esotericsoftware|lmax|sleepycat))\."
 )
+PROJECT = re.compile(r"^(?:(?:org|com|net|dev|edu|io|de)\.(?:apache\.|github\.)?)?([a-z]\w*)\.")
 GENERATED = re.compile(r"(?<=\.)(lambda|\$anonfun)\$|\$\d+|__\d+")
 
 
@@ -37,12 +38,14 @@ def read(text: str) -> Crash:
     trace = TRACE.match(f"{text}\n")
     causes = re.split(r"(?m)^Caused by: ", trace[0])[::-1] if trace else []
     # A cause lists only the frames that its wrapper lacks.
-    stacks = [tuple(map(_make_frame, match_stack(FRAME, cause, within_lines=4))) for cause in causes]
-    stack = tuple(frame for frames in stacks for frame in frames)
+    matches = [match for cause in causes for match in match_stack(FRAME, cause, within_lines=4)]
+    stack = tuple(map(_make_frame, matches))
     if not stack:
         return Crash()
     gist = tuple(EXCEPTION.findall(re.split(r"\n[ \t]+at ", causes[0])[0])[-1:])
-    return Crash(gist=gist, stack=stack, site=find_site(stack, is_overflow="StackOverflowError" in causes[0]))
+    projects = ["".join(PROJECT.findall(match["name"])) for match in matches]
+    site = find_site_across_projects(stack, projects, is_overflow="StackOverflowError" in causes[0])
+    return Crash(gist=gist, stack=stack, site=site)
 
 
 def _make_frame(match: re.Match[str]) -> Frame:

@@ -59,13 +59,12 @@ def read(text: str) -> Crash:
     if panic is None:
         return Crash(stack=stack, site=site)
     file = _shorten_path(panic["file"])
+    is_foreign = panic["file"].startswith(("/rustc/", "library/")) or DEPENDENCY.search(panic["file"])
+    is_shared = is_foreign or STOCK_MESSAGE.match(panic["message"])
     if not site:
-        is_foreign = panic["file"].startswith(("/rustc/", "library/")) or DEPENDENCY.search(panic["file"])
-        is_shared = is_foreign or STOCK_MESSAGE.match(panic["message"])
         site = f"{'at' if is_shared else 'in'} {file}"
     elif not any(frame.place for frame in stack if frame.origin is Origin.STORE):
-        if site.endswith("::main") and STOCK_MESSAGE.match(panic["message"]):
-            site = doubt_site(site)
+        site = doubt_site(site) if is_shared else site
         site += f", {file}"  # Without debug information, a frame stands for all that was inlined into it.
     cause = ROOT_CAUSE.match(text, panic.end("message"))
     return Crash(gist=(f"panic: {panic['message']}", *(cause.groups() if cause else ())), stack=stack, site=site)

@@ -38,8 +38,8 @@ def test_one_crash_has_one_signature_that_another_does_not_share_if_identified(p
 
 
 def test_default_layout_of_each_runtime_is_identified():
-    unidentified = [path.stem for path in HERE.glob("logs/*") if needs_conditions(SIGNATURES[path.stem]["now"])]
-    assert unidentified == ["python-native"]  # Its frames are only the callers of the code that crashed.
+    unidentified = [path.stem for path in sorted(HERE.glob("logs/*")) if needs_conditions(SIGNATURES[path.stem]["now"])]
+    assert unidentified == ["python-native", "rust-full-index"]  # Their frames may only be callers of what crashed.
 
 
 @pytest.mark.parametrize(
@@ -105,6 +105,7 @@ def make_output(*texts, is_fresh=True):
         (make_output(f"{LOGGED}{WORK}ERROR the term went back, exiting"), {}),
         (make_output(f"{LOGGED}{WORK}WARN the term went back"), {}),
         (make_output(f"SIGSEGV: segmentation violation{WAITING}"), {}),
+        (make_output(""), {"code": -6, "stack": capture_stack("abort", "node::Abort", "v8::internal::Invoke")}),
         (make_output("kv: a.c:12: must: Assertion `rc == 0' failed."), {"code": -6}),
     ],
 )
@@ -163,6 +164,10 @@ def test_assertion_in_a_system_library_is_one_finding_named_with_its_caller(tmp_
         (f"{HANDLED}AssertionError\ncannot reach any peer\n", False, False),
         ("WARN type assertion failed, using the default\nERROR cannot join: timed out\n", False, False),
         ("ERROR Health Check failed: connection refused\n", False, False),
+        ("FATAL Check failed: rc == 0 Timeout while joining\n", False, False),
+        ("FATAL Check failed: timeout > 0\n", False, True),
+        ("FATAL Check failed: !peer.timedOut\n", False, True),
+        ("FATAL failed assert(election_timeout)\n", False, True),
         ('{"s":"F","msg":"Fatal assertion","error":"HostUnreachable: failed to connect"}\n', False, False),
     ],
 )
@@ -183,3 +188,36 @@ def test_panic_without_debug_information_says_what_its_name_covers():
     text = f"{UNWRAP}Eof\nstack backtrace:\n   0: rust_begin_unwind\n   1: kv::load\n"
     assert "inlined" in judge_crash(text, 101).evidence
     assert needs_conditions(identify(judge_crash(text.replace("load", "main"), 101)).signature)
+
+
+@pytest.mark.parametrize(
+    "layout, first, second",
+    [
+        (UNWRAP.replace(":4:", ":%s:") + "Eof\nstack backtrace:\n   0: rust_begin_unwind\n   1: kv::serve\n", 4, 9),
+        ("panic: open /data/%s: no such file" + WAITING.replace("chan receive", "running"), "wal", "vote"),
+        (
+            r'{"level":"fatal","error":"open /data/%s: no such file","stacktrace":"main.start\n\t/src/kv.go:4"}',
+            "wal",
+            "vote",
+        ),
+    ],
+    ids=["inlined", "panic", "zap"],
+)
+def test_site_that_may_only_be_a_caller_leaves_it_to_the_last_words(layout, first, second):
+    one, other = (judge_crash(layout % each, 2) for each in (first, second))
+    assert "/at " in one.part
+    assert one.last_words != other.last_words
+
+
+@pytest.mark.parametrize(
+    "heading, frame",
+    [
+        ('Exception in thread "main" java.lang.IllegalStateException: closed\n', "\tat org.%s(A.java:1)\n"),
+        ("Unhandled exception. System.InvalidOperationException: closed\n", "   at %s()\n"),
+    ],
+    ids=["jvm", "dotnet"],
+)
+def test_unknown_library_is_named_with_its_caller(heading, frame):
+    functions = ["btree.Page.get", "btree.Tree.get", "kv.log.Log.load", "kv.Server.start", "cli.Command.run"]
+    finding = judge_crash(heading + "".join(frame % each for each in functions), 1)
+    assert finding.part.endswith("/in Page.get from Log.load from Command.run")
