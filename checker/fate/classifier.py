@@ -69,10 +69,10 @@ class Classifier:
         reads: Reads = Reads.FRESH,
     ) -> None:
         max_ops = compute_op_limit(budget_seconds)
-        self.traces = _trace_keys(model, objects, suspects, max_ops)
+        self.traces = trace_keys(model, objects, suspects, max_ops)
         misses = [(key, miss) for key, trace in self.traces.items() for miss in trace.misses]
         other_keys = [key for key in objects if key not in self.traces] if misses else []
-        survey = Survey(self.traces, _trace_keys(model, objects, other_keys, max_ops).values(), final_indexes)
+        survey = Survey(self.traces, trace_keys(model, objects, other_keys, max_ops).values(), final_indexes)
         self.last_responses, self.is_final = survey.last_responses, survey.is_final
         absences = [absence for key, miss in misses for absence in split_miss(survey, key, miss)]
         collector = EvidenceCollector(absences, reads)
@@ -85,7 +85,7 @@ def compute_op_limit(budget_seconds: float | None) -> int:
     return int(min(MAX_TRACED_OPS, budget_seconds * _OPS_PER_BUDGET_SECOND))
 
 
-def _trace_keys(
+def trace_keys(
     model: Model, objects: Mapping[Hashable, Sequence[Op]], keys: Iterable[Hashable], room: int
 ) -> dict[Hashable, Trace]:
     traces = {}

@@ -37,7 +37,7 @@ class Survey:
         self.last_responses = {key: self._find_last_responses(trace) for key, trace in traces.items()}
         self.final_responses = {key: list(filter(self.is_final, trace.responses)) for key, trace in traces.items()}
         self.wrong_responses = {wrong for trace in traces.values() for miss in trace.misses for wrong in miss.wrong}
-        self.responses_by_node = {key: _group_by_node(trace.responses) for key, trace in traces.items()}
+        self.responses_by_node = {key: group_by_node(trace.responses) for key, trace in traces.items()}
         self.slower_responses = dict(pair for trace in traces.values() for pair in _pair_with_slower(trace.responses))
         all_traces = [*traces.values(), *others]
         shown = [
@@ -82,7 +82,7 @@ class Survey:
         return list(last.values())
 
 
-def _group_by_node(responses: Iterable[Response]) -> dict[str | None, list[Response]]:
+def group_by_node(responses: Iterable[Response]) -> dict[str | None, list[Response]]:
     groups: dict[str | None, list[Response]] = {}
     for response in responses:
         groups.setdefault(response.op.node, []).append(response)

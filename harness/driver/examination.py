@@ -9,6 +9,9 @@ and so may take a long lag for a divergence. Only a series that has already fail
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
+from splitbrain.harness.driver.doubtful_reads import repeat_doubtful_reads
 from splitbrain.harness.driver.final_reads import (
     CONVERGED_AFTER_NS,
     list_missing_reads,
@@ -28,6 +31,8 @@ SILENT_NODE_TIMEOUT_NS = 3 * SECOND
 MAX_PAUSE_NS = SECOND
 HURRIED_SHARE = 0.1
 MIN_OLDER_READS_NS = SECOND  # The older keys get this time even if the recent ones never settle.
+# Tracing takes time, and a longer history has so many keys that stale reads make its final reads disagree.
+MAX_UNSUSPECTED_OPS = 20_000
 SHORT_WAIT_CAVEAT = (
     "an earlier run diverged, so this one waited only briefly, and may take a long lag for a divergence;"
     " `replay` waits in full"
@@ -57,6 +62,7 @@ def _read_all_keys(loop: LoopState) -> None:
     _read_until_settled(loop, recent, deadline_ns, stable_for_ns=CONVERGED_AFTER_NS)
     if loop.served_final_reads:
         _read_until_settled(loop, older, max(deadline_ns, loop.cluster.now() + MIN_OLDER_READS_NS))
+        repeat_doubtful_reads(loop, reads)
 
 
 def _empty_queues(loop: LoopState) -> None:
@@ -91,6 +97,8 @@ def examine_disagreements(loop: LoopState) -> None:
         _read_until_settled(loop, reads, loop.new_recovery_deadline())
         if loop.has_lasting_disagreement:
             loop.log.caveats.append("final reads kept differing between the nodes, so later waits were cut short")
+    if reads or len(loop.log.completions) <= MAX_UNSUSPECTED_OPS:
+        repeat_doubtful_reads(loop, list_examinable_reads(loop))
 
 
 def list_examinable_reads(loop: LoopState) -> list[Op]:
@@ -105,18 +113,19 @@ def list_examinable_reads(loop: LoopState) -> list[Op]:
 
 
 def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stable_for_ns: int = 0) -> None:
-    """Repeats the reads until the nodes agree, and their results have not changed for `stable_for_ns`.
+    """Repeats the reads until the nodes have agreed on each, and no result has been new for `stable_for_ns`.
 
     Sets `has_lasting_disagreement` by the last complete round. One that is cut short may have reached only one node.
     """
-    results: dict[ReadId, set[str]] = {}
+    seen: dict[ReadId, set[str]] = {}
+    agreed: set[ReadId] = set()  # Reads that are stale by chance would seldom all agree in one round.
     stable_since_ns = loop.cluster.now()
     silence_deadline_ns = stable_since_ns + round(SILENT_NODE_TIMEOUT_NS * loop.log.time_scale)
     pause_ns = RETRY_INTERVAL_NS
     # Results that include the store's revision go on changing while the last leases expire.
     lasting_ns = loop.log.recovery_timeout_ns * (HURRIED_SHARE if loop.log.is_hurried else 1 / 2)
     while reads and loop.can_wait_until(deadline_ns):
-        previous_results, loop.convergence_results = loop.convergence_results, {}
+        loop.convergence_results = {}
         frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
         send_to_every_node(loop, reads, deadline_ns)
         if not loop.can_wait_until(deadline_ns):
@@ -126,9 +135,9 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
             # The nodes have begun to catch up, perhaps in the middle of this round.
             stable_for_ns = CONVERGED_AFTER_NS
         now_ns = loop.cluster.now()
-        if results != previous_results:
+        if _note_results(results, seen, agreed):
             stable_since_ns = now_ns
-        has_disagreement = any(len(values) > 1 for values in results.values())
+        has_disagreement = not agreed.issuperset(results)
         loop.has_lasting_disagreement = has_disagreement and now_ns - stable_since_ns >= lasting_ns
         if loop.has_lasting_disagreement and loop.log.is_hurried and all(_count_results(loop, op) > 1 for op in frozen):
             _report_short_wait(loop)
@@ -136,7 +145,9 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
         awaits_silent_nodes = now_ns < silence_deadline_ns
         # A cluster whose nodes have all come back may need the whole recovery timeout to serve again.
         awaits_unread_keys = awaits_silent_nodes or not (loop.served_final_reads or loop.has_unhealed_faults())
-        unsettled = [op for op in reads if _may_lag(loop, op) or (awaits_unread_keys and not _count_results(loop, op))]
+        unsettled = [
+            op for op in reads if _may_lag(loop, op, agreed) or (awaits_unread_keys and not _count_results(loop, op))
+        ]
         if not stable_for_ns:
             reads = unsettled
         has_silent_node = awaits_silent_nodes and list_missing_reads(loop, reads, loop.served_final_reads)
@@ -146,15 +157,26 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
         pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
 
 
+def _note_results(results: dict[ReadId, set[str]], seen: dict[ReadId, set[str]], agreed: set[ReadId]) -> bool:
+    """Returns whether one of them is new."""
+    changed = {read for read, values in results.items() if not values <= seen.get(read, set())}
+    agreed -= changed
+    for read, values in results.items():
+        seen.setdefault(read, set()).update(values)
+        if len(values) == 1:
+            agreed.add(read)
+    return bool(changed)
+
+
 def _report_short_wait(loop: LoopState) -> None:
     if SHORT_WAIT_CAVEAT not in loop.log.caveats:
         loop.log.caveats.append(SHORT_WAIT_CAVEAT)
         loop.progress.print_message(SHORT_WAIT_CAVEAT)
 
 
-def _may_lag(loop: LoopState, op: Op) -> bool:
+def _may_lag(loop: LoopState, op: Op, agreed: Collection[ReadId] = ()) -> bool:
     count = _count_results(loop, op)
-    return count > 1 or (count == 1 and loop.frozen_reads.is_frozen(op))
+    return (count > 1 and ReadId.from_op(op) not in agreed) or (count > 0 and loop.frozen_reads.is_frozen(op))
 
 
 def _count_results(loop: LoopState, op: Op) -> int:

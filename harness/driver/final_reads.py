@@ -114,7 +114,10 @@ def may_return_stale_state(op: Op, store_consistency: str) -> bool:
 
 def send_to_every_node(loop: LoopState, ops: Sequence[Op], deadline_ns: int) -> None:
     """Sends each operation once to every node, and waits until all of them have completed."""
-    pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in ops]
+    send_reads(loop, [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in ops], deadline_ns)
+
+
+def send_reads(loop: LoopState, pending: list[PendingFinalRead], deadline_ns: int) -> None:
     while (pending or loop.has_operations_in_flight()) and loop.can_wait_until(deadline_ns):
         while _invoke_next_read(loop, pending, timeout_factor=1):
             pass

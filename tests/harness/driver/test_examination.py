@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from itertools import pairwise
+from random import Random
 from typing import Any
 
 import pytest
@@ -21,7 +22,7 @@ from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
-from tests.support.sampling import tiered_params
+from tests.support.sampling import seeds, tiered_params
 
 PLAN = Plan(nodes=3, seconds=4.0, rate=50.0, concurrency=3, faults=())
 STOP_SECONDS = 3
@@ -262,3 +263,43 @@ def test_round_that_the_deadline_cuts_short_does_not_restart_the_wait() -> None:
         plan = replace(plan, recovery_seconds=last_round - times[0] - milliseconds / 1000)
         log = run_store(lag_at_n1(math.inf), stops=False, plan=plan, read_replica=lambda node: {"r0": node == "n1"})
         assert "did not change for 2 s" in log.findings[-1].evidence
+
+
+def miss_last_update(share, seed, lose_at_seconds=math.inf):
+    """That share of the reads lacks the key's last update. At the given time, all keys really lose theirs."""
+    random, earlier, losses = Random(seed), {}, [lose_at_seconds]
+
+    def respond(request, state, seconds):
+        if losses and seconds >= losses[0]:
+            losses.clear()
+            state.update(earlier)
+        if request.f in {"read", "elements", "members", "total"}:
+            return correct_response(request, earlier if random.random() < share else state)
+        before = state.get(request.key)
+        response = correct_response(request, state)
+        if before not in (None, state.get(request.key)):
+            earlier[request.key] = before
+        return response
+
+    return respond
+
+
+def list_rules(log):
+    return {finding.rule for finding in analyze_run(log).findings if finding.is_violation}
+
+
+@pytest.mark.parametrize("stops", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("workload, share", [("append", 0.1), ("append", 0.6), ("register", 0.3)])
+def test_reads_that_are_stale_by_chance_have_one_name(workload, share, nodes, stops):
+    plan = replace(PLAN, nodes=nodes, workloads=(workload,))
+    for seed in seeds(25):
+        log = run_store(miss_last_update(share, seed), stops=stops, plan=replace(plan, seed=seed))
+        assert list_rules(log) == {"stale-read"}, seed
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_loss_stays_a_loss_among_stale_reads(nodes):
+    plan = replace(PLAN, nodes=nodes, workloads=("append",))
+    for seed in seeds(25):
+        assert "lost-update" in list_rules(run_store(miss_last_update(0.1, seed, STOP_SECONDS), plan=plan)), seed
