@@ -43,6 +43,7 @@ from splitbrain.harness.util.stats import wilson_interval
 
 NO_VERDICT_RATE = 0.005
 RARE_RATE = 0.05
+RARE_MARK_RUNS = 400
 NEW_ANOMALY = "value-from-nowhere"
 RECORD = make_run_result(PLAN, Outcome.PASS, [])
 
@@ -117,10 +118,6 @@ def play_store(project: Project, night_count: int, rng: Random) -> Iterator[tupl
         seen |= signatures
         if outcome == Outcome.VIOLATION or night % 7 == 0:
             project.mark(report)
-        if all(bug.rate <= RARE_RATE for bug in bugs):
-            for schedule in project.schedules:
-                yield "a new bug is hit beside rare marks", _is_hit(schedule, rng)
-                yield "a new bug is hit without any", _is_hit(draw_schedule(PLAN, rng), rng)
     for signature in sorted(seen):
         own = [bug for bug in bugs if bug.signature == signature]
         taken = {each.name for each in ConditionSet(faults=tuple(bug.trigger for bug in own)).expand()}
@@ -133,8 +130,16 @@ def play_store(project: Project, night_count: int, rng: Random) -> Iterator[tupl
             yield name, copy.copy(project).play_night(changed, rng).outcome == Outcome.VIOLATION
 
 
-def _is_hit(schedule: list[frozenset[str]], rng: Random) -> bool:
-    return Bug(NEW_ANOMALY, rng.choice(TRIGGERS), 0.1).strike(ConditionSet(), schedule, rng, 1) is not None
+def play_rare_marks(project: Project, rng: Random) -> Iterator[tuple[str, bool]]:
+    """The new bug has the trigger of a marked one, which is the worst case."""
+    bugs = [bug._replace(rate=min(bug.rate, RARE_RATE)) for bug in draw_store(rng)]
+    for _ in range(max(2, RARE_MARK_RUNS // project.cell.count)):
+        report = project.play_night(bugs, rng)
+        for steered in project.schedules if project.known else ():
+            new = Bug(NEW_ANOMALY, rng.choice(bugs).trigger, 0.3)
+            for name, schedule in (("beside rare marks", steered), ("without any", draw_schedule(PLAN, rng))):
+                yield f"a new bug is hit {name}", new.strike(ConditionSet(), schedule, rng, 1) is not None
+        project.mark(report)
 
 
 def _cache_by_steering(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -162,7 +167,8 @@ def main() -> None:
         for run_count in arguments.runs:
             trials: dict[str, list[bool]] = defaultdict(list)
             for seed in range(arguments.seed, arguments.seed + arguments.stores):
-                for name, is_true in play_store(Project(folder, run_count), arguments.nights, Random(seed)):
+                nights = play_store(Project(folder, run_count), arguments.nights, Random(seed))
+                for name, is_true in (*nights, *play_rare_marks(Project(folder, run_count), Random(seed))):
                     trials[name].append(is_true)
             for name, results in sorted(trials.items()):
                 rate = format_failure_rate(wilson_interval(sum(results), len(results)))

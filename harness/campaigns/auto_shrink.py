@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
+from functools import lru_cache
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.sightings import GroupStatus
-from splitbrain.harness.campaigns.tallies import FailureBucket, FailureGroup
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.sightings import GroupStatus, judge_sightings
+from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket, FailureGroup
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, shrink_simulated_run
@@ -27,17 +29,25 @@ MAX_SECONDS_PER_GROUP = 60.0
 SHRUNK_SCENARIO_FILE = "smallest.json"
 
 
+@lru_cache(maxsize=1)  # The dispatcher asks several times a second, but the answer changes only with a run.
+def estimate_shrink_seconds(results: CampaignResults, known: tuple[KnownFailure, ...], _run_count: int) -> float:
+    buckets = (each for each in results.buckets.values() if results.cells[each.cell].plan.cluster == "sim")
+    count = len({each.signature for each in buckets if judge_sightings(known, each.examples) != GroupStatus.KNOWN})
+    return count and count * _compute_seconds_per_group(results, count)
+
+
+def _compute_seconds_per_group(results: CampaignResults, group_count: int) -> float:
+    seconds = SHRINK_TIME_FRACTION * results.elapsed_seconds / group_count
+    return min(MAX_SECONDS_PER_GROUP, max(MIN_SECONDS_PER_GROUP, seconds))
+
+
 def shrink_new_failures(report: CampaignReport, progress: ProgressReporter) -> None:
     """Shrinks one example of each new failure. Ctrl-C stops the shrinking, but not the campaign."""
     groups = [group for group in report.groups if _should_shrink_group(report, group)]
-    if not groups:
-        return
-    budget_seconds = SHRINK_TIME_FRACTION * report.results.elapsed_seconds / len(groups)
-    budget_seconds = min(MAX_SECONDS_PER_GROUP, max(MIN_SECONDS_PER_GROUP, budget_seconds))
     for number, group in enumerate(groups, 1):
         progress.print_message(f"minimal scenario {number} of {len(groups)}: {group.signatures[0]}")
         try:
-            _shrink_example(group.best_bucket, budget_seconds)
+            _shrink_example(group.best_bucket, _compute_seconds_per_group(report.results, len(groups)))
         except KeyboardInterrupt:
             progress.print_message("interrupted: the remaining failures are not shrunk")
             return

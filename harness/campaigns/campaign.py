@@ -96,12 +96,13 @@ def run_campaign(
             )
             dispatcher = JobDispatcher(campaign, folder, metadata, pool, progress, with_experiments=with_experiments)
             report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
+            runs_ended = time.monotonic()
             if report.ended:
                 shrink_new_failures(report, progress)
                 report = _run_comparisons(report, progress)
             # This comes last, because it may leave threads behind, and the steps above fork.
             if report.ended and with_experiments:
-                run_experiments_on_new_failures(report, progress)
+                run_experiments_on_new_failures(report, progress, time.monotonic() - runs_ended)
             report = add_violations_of_experiments(report)
             for warning in find_typos_in_conditions(report.known, report.gather_observations()):
                 progress.print_message(warning)

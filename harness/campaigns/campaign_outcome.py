@@ -182,6 +182,12 @@ def _summarize_group(
             break
         campaigns_with_failure += 1
         first_seen = format_date_and_revision(campaign.began, campaign.revision)
+    cause = _describe_cause(example, evidence) if example.is_primary else _describe_shared_run(report, group, evidence)
+    if example.is_primary and _is_cause_decided(example):
+        kept_cause = f"{cause}\nfound on {format_date_and_revision(report.metadata.began, report.metadata.revision)}"
+    else:
+        kept_cause = "" if is_outside_mark else _find_kept_cause(group, earlier_campaigns)
+        cause = kept_cause or cause
     return GroupSummary(
         id=group.id,
         signature=signature,
@@ -199,9 +205,8 @@ def _summarize_group(
         run=_make_path_relative(example.run, report.folder.parent),
         scenario=_make_path_relative(example.scenario, report.folder.parent),
         story=example.story,
-        cause=_describe_cause(example, evidence)
-        if example.is_primary
-        else _describe_shared_run(report, group, evidence),
+        cause=cause,
+        kept_cause=kept_cause,
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,
@@ -226,13 +231,25 @@ def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
     return list(symptoms.values())
 
 
+def _is_cause_decided(example: FailureExample) -> bool:
+    experiment = read_experiment(Path(example.run)) if example.run else None
+    return experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
+
+
+def _find_kept_cause(group: FailureGroup, earlier_campaigns: Sequence[CampaignSummary]) -> str:
+    """A failure that is back after a fix may have another cause."""
+    earlier = (each for campaign in earlier_campaigns for each in campaign.groups if group.status != GroupStatus.BACK)
+    return next((each.kept_cause for each in earlier if each.id == group.id and each.kept_cause), "")
+
+
 def _describe_cause(example: FailureExample, evidence: Sequence[str] = ()) -> str:
     if not example.run:
         return ""
     experiment = read_experiment(Path(example.run))
     lines = experiment.lines if experiment else []
-    is_decided = experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
-    if not is_decided and (step := _find_first_start_crash(example) or _read_example_faults(example.run).suspect_step):
+    if _is_cause_decided(example):
+        return "\n".join(lines)
+    if step := _find_first_start_crash(example) or _read_example_faults(example.run).suspect_step:
         lines = [*(lines or evidence or ["not known"]), f"before it: {step}"]
     return "\n".join(lines)
 

@@ -103,6 +103,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     differences: list[str] = []  # from the marks that have its anomaly, but do not cover it or its rate
     warnings: list[str] = []  # about the marks that cover it
     last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
+    kept_cause: str = ""  # what the latest experiment that decided has shown, in this night or an earlier one
 
     @property
     def remarks(self) -> list[str]:

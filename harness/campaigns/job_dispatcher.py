@@ -10,6 +10,7 @@ from statistics import median_low
 
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.auto_shrink import estimate_shrink_seconds
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
@@ -39,6 +40,8 @@ CAMPAIGN_INTERRUPTED_MESSAGE = (
     "interrupted: running clusters end their faults and are checked; the same command runs the other seeds"
 )
 RECENT_JOBS = 5
+COMPARISON_SECONDS = 600  # twelve pairs of runs of a slow store
+MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking and comparisons
 
 
 class JobDispatcher:
@@ -142,6 +145,9 @@ class JobDispatcher:
         reserved = self._estimate_next_run_seconds()
         if self._with_experiments:
             reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
+        comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
+        shrink_seconds = estimate_shrink_seconds(results, self._marks, results.run_count)
+        reserved += min(comparison_seconds + shrink_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
         return bool(
             (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)

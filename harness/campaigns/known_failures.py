@@ -85,6 +85,7 @@ class UsualRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     runs: int
     seconds: int  # of one run
     needs: ConditionSet = ConditionSet()  # Only runs with these conditions count.
+    apart_from: str = ""  # a type of fault; if given, only strays count as failed
 
     def __post_init__(self) -> None:
         if not 0 <= self.failed <= self.runs or self.seconds < 1:
@@ -250,17 +251,6 @@ def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: s
             covering = [entry for entry in covering if name in entry.signatures]
             break
     return [entry for entry in covering if entry.status == TriageStatus.FIXED] or covering
-
-
-def lookup_failure_triage_status(
-    known: Sequence[KnownFailure],
-    signature: str,
-    build: str,
-    conditions: ConditionSet | None = None,
-    former: tuple[str, ...] = (),
-) -> TriageStatus | None:
-    entries = find_deciding_entries(known, Failure(signature, conditions or ConditionSet(), former), build)
-    return entries[0].status if entries else None
 
 
 def add_current_signatures(

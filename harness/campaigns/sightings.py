@@ -16,7 +16,6 @@ from splitbrain.harness.campaigns.known_failures import (
     MarkFormat,
     TriageStatus,
     find_deciding_entries,
-    lookup_failure_triage_status,
 )
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
@@ -115,14 +114,10 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
         return find_deciding_entries(known, self.find_marked_failure(known), self.target.name)
 
     def judge(self, known: Sequence[KnownFailure]) -> GroupStatus:
-        known = [entry for entry in known if entry.allows_nodes(self.target.nodes)]
-        seen = self.find_marked_failure(known)
-        status = lookup_failure_triage_status(
-            known, seen.signature, self.target.name, seen.conditions, seen.former_signatures
-        )
-        if status is None:
+        entries = self.find_entries(known)
+        if not entries:
             return GroupStatus.NEW
-        return GroupStatus.KNOWN if status == TriageStatus.KNOWN else GroupStatus.BACK
+        return GroupStatus.KNOWN if entries[0].status == TriageStatus.KNOWN else GroupStatus.BACK
 
     def describe_difference(self, known: Sequence[KnownFailure]) -> str | None:
         """Returns a text such as "known only with a power cut; this run had none", if a mark has missed it."""

@@ -256,7 +256,11 @@ class CampaignResults:
     def _make_judged_run(self, result: JobResult, row: SeedResult) -> JudgedRun:
         sightings = tuple(self._find_sighting(result, signature) for signature in row.signatures)
         seen = result.record.observation
-        return JudgedRun(seen.conditions, seen.avoided, sightings) if seen else JudgedRun(sightings=sightings)
+        if seen is None:
+            return JudgedRun(sightings=sightings)
+        by_signature = {each.failure.signature: each.suspects.faults for each in seen.sightings}
+        suspects = tuple(by_signature.get(signature, ()) for signature in row.signatures)
+        return JudgedRun(seen.conditions, seen.avoided, sightings, suspects)
 
     def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
         """Counts one failure of a run, under the run's configuration and the failure's signature.

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.run_log import create_empty_run_log
-from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_failure_triage_status
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.error_signature import error_signature
@@ -18,6 +18,7 @@ from splitbrain.harness.failures.same_failure import has_repeat
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.fake_campaign import find_mark_status
 from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun
 
 CLOCK_PANIC = f"panic: the clock went back{STACK}"
@@ -165,10 +166,8 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
     signatures = compute_violation_signatures(findings)
     assert signatures == ("exit/FATAL cannot open # (index #)", "exit/signal 11")
     first, second = (f"etcd: {signature}" for signature in signatures)
-    assert lookup_failure_triage_status([KnownFailure("etcd: exit")], first, "etcd") == "known"
-    assert [
-        lookup_failure_triage_status([KnownFailure(first)], signature, "etcd") for signature in (first, second)
-    ] == [
+    assert find_mark_status([KnownFailure("etcd: exit")], first, "etcd") == "known"
+    assert [find_mark_status([KnownFailure(first)], signature, "etcd") for signature in (first, second)] == [
         "known",
         None,
     ]
@@ -283,9 +282,9 @@ def test_signature_does_not_depend_on_the_length_of_paths(run, exits):
 def test_known_error_that_an_earlier_release_cut_short_still_matches(frame):
     start = "kv: exit/RuntimeError the log # cannot be recovered, because its shadow file # is missing. Do not"
     known = [KnownFailure(f"{start} delet{frame}"), KnownFailure("kv: exit/signal 1")]
-    assert lookup_failure_triage_status(known, f"{start} delete it{frame}", "kv") == "known"
+    assert find_mark_status(known, f"{start} delete it{frame}", "kv") == "known"
     for other in (f"{start} move it{frame}", "kv: exit/signal 11"):
-        assert lookup_failure_triage_status(known, other, "kv") is None
+        assert find_mark_status(known, other, "kv") is None
 
 
 @pytest.mark.parametrize("check, field", [("exit", "part"), ("log", "rule")])
@@ -314,7 +313,7 @@ def test_error_is_also_recognized_by_its_signature_in_earlier_releases(run, chec
 )
 def test_known_error_covers_no_longer_error_that_begins_alike(ending, other_ending):
     start = "kv: exit/RuntimeError the log # cannot be recovered, because its shadow file # is missing or damaged"
-    assert lookup_failure_triage_status([KnownFailure(start + ending)], start + other_ending, "kv") is None
+    assert find_mark_status([KnownFailure(start + ending)], start + other_ending, "kv") is None
 
 
 def test_io_errors_of_rust_are_told_apart(run):

@@ -12,13 +12,15 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns import campaign as campaign_module
-from splitbrain.harness.campaigns import job_dispatcher, samples
+from splitbrain.harness.campaigns import campaign_outcome, job_dispatcher, samples
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
-from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.campaigns.known_failures import TriageStatus, read_known_failures
+from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial
 from splitbrain.harness.search.history import SearchHistory, SearchTotals
 from splitbrain.harness.search.history_file import load_tried_fault_counts, save_tried_fault_counts
 from splitbrain.harness.util.errors import UsageError
@@ -29,8 +31,8 @@ KILL, PAUSE = ConditionSet(faults=("kill",)), ConditionSet(faults=("pause",))
 RECIPE = Path(__file__).parents[3] / "campaigns/ci/github.yml"
 
 
-def run_night(folder, findings, runs=40, *, avoiding=0, tolerate=None, **matrix):
-    """The first runs have the findings, and the last ones avoid kills."""
+def run_night(folder, findings, runs=40, *, avoiding=0, suspects=(), tolerate=None, **matrix):
+    """The first runs have the findings and suspects, and the last ones avoid kills."""
     numbers = itertools.count()
 
     def run(plan, *arguments):
@@ -38,7 +40,9 @@ def run_night(folder, findings, runs=40, *, avoiding=0, tolerate=None, **matrix)
         own = findings[number : number + 1]
         record = fake.FakeRunner(lambda _: own)(plan, *arguments)
         present, avoided = (PAUSE, KILL) if number >= runs - avoiding else (KILL, ConditionSet())
-        sightings = (Sighting(Failure("stale-read/follower", present)),) * own.count(STALE)
+        sightings = (Sighting(Failure("stale-read/follower", present), *suspects[number : number + 1]),) * own.count(
+            STALE
+        )
         return replace(record, observation=Observation(Path(record.run).name, present, sightings, avoided=avoided))
 
     campaign = Campaign("nightly", (Matrix(**{"seeds": f"fresh {runs}", **matrix}),), tolerate=tolerate)
@@ -197,3 +201,54 @@ def test_triage_and_the_page_name_runs_without_a_verdict_beside_known_failures(t
     mark(tmp_path)
     assert "no free port" in capsys.readouterr().out
     assert "2 runs had no verdict" in (report.folder / "index.html").read_text()
+
+
+def test_spread_to_another_fault_fails_a_night_although_the_mark_is_broad(tmp_path):
+    run_night(tmp_path, [STALE] * 20, 60, suspects=[KILL] * 19 + [PAUSE])
+    assert not mark(tmp_path).faults
+    assert run_night(tmp_path, [STALE] * 40, 60, suspects=[KILL] * 37 + [PAUSE] * 3).outcome == "pass"
+    report = run_night(tmp_path, [STALE] * 40, 60, suspects=[KILL, PAUSE] * 20)
+    assert report.outcome == "violation"
+    assert "without a kill just before it: 20 of 60 runs, but 1 of 60" in read_group(report)["differences"][0]
+    mark(tmp_path, report.groups[0].id)
+    assert run_night(tmp_path, [STALE] * 40, 60, suspects=[KILL, PAUSE] * 20).outcome == "pass"
+
+
+def test_failure_of_every_run_follows_whichever_fault_comes_first(tmp_path):
+    run_night(tmp_path, [STALE] * 40, suspects=[KILL] * 40)
+    mark(tmp_path)
+    assert run_night(tmp_path, [STALE] * 40, suspects=[PAUSE] * 40).outcome == "pass"
+
+
+def test_cause_outlives_the_night_that_found_it_but_does_not_explain_other_conditions(tmp_path, monkeypatch):
+    experiment = Experiment(Conclusion.FAULTS_ARE_ENOUGH, "a kill is enough", Trial(), ())
+    with monkeypatch.context() as patch:
+        patch.setattr(campaign_outcome, "read_experiment", lambda _: experiment)
+        first = run_night(tmp_path, [STALE], 2, nodes=3)
+    mark(tmp_path)
+    run_night(tmp_path, [], 2, nodes=3)
+    cause = read_group(run_night(tmp_path, [STALE], 2, nodes=3))["cause"]
+    assert cause.startswith("a kill is enough\nfound on ")
+    shutil.rmtree(first.folder)
+    assert read_group(run_night(tmp_path, [STALE], 2, nodes=3))["cause"] == cause
+    assert "enough" not in read_group(run_night(tmp_path, [STALE], 2, nodes=5))["cause"]
+
+
+def test_mark_of_a_group_without_a_command_has_no_example(tmp_path):
+    (group,) = campaign_outcome.summarize_failure_groups(run_night(tmp_path, [STALE], 2))
+    marker = Marker([], [])
+    marker.mark_group(replace(group, command=""), TriageStatus.KNOWN, is_named=True)
+    assert not marker.entries[0].example
+
+
+SIMULATED_BUG = {"clusters": ("sim",), "faults": ("chaos",), "builds": ("bug:quorum-half",), "block": 3}
+
+
+@pytest.mark.parametrize("matrix, end_seconds", [(SIMULATED_BUG, 9950), ({"against": "bug:no-dedup"}, 9500)])
+def test_runs_leave_time_for_shrinking_and_comparisons(tmp_path, monkeypatch, matrix, end_seconds):
+    clock = property(lambda dispatcher: end_seconds if dispatcher._results.run_count >= 6 else 9000)
+    monkeypatch.setattr(job_dispatcher.JobDispatcher, "_elapsed_seconds", clock)
+    for step in ("_run_comparisons", "shrink_new_failures"):
+        monkeypatch.setattr(campaign_module, step, lambda report, _: report)
+    campaign = Campaign("nightly", (Matrix(seeds="1..12", **matrix),), time="10000s")
+    assert 6 <= fake.run_fake_campaign(tmp_path, fake.FakeRunner(), campaign).results.run_count < 12

@@ -14,7 +14,6 @@ from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
-    lookup_failure_triage_status,
     read_known_failures,
     write_known_failures,
 )
@@ -42,6 +41,7 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.fake_campaign import find_mark_status
 from tests.support.harness.sample_run_folder import write_run_folder
 
 PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7, varied_options=("a=1", "b=2"))
@@ -279,7 +279,7 @@ def test_long_error_with_control_characters_works_in_reports_regressions_and_kno
     assert read_campaign(Path("regressions.toml")).scenario
     write_known_failures(Path("known.toml"), [KnownFailure(f"store: {compute_finding_signature(LOGGED_ERROR)}")])
     assert (
-        lookup_failure_triage_status(
+        find_mark_status(
             read_known_failures(Path("known.toml")), f"store: {compute_finding_signature(LOGGED_ERROR)}", "store"
         )
         == "known"

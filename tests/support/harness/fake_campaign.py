@@ -17,9 +17,11 @@ from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
+from splitbrain.harness.campaigns.known_failures import find_deciding_entries
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
@@ -125,3 +127,8 @@ def run_campaign_with_findings(folder: Path, *findings_per_run: list[Finding]) -
 
 def expand_to_cells(campaign: Campaign) -> tuple[Cell, ...]:
     return expand_campaign(campaign, Path("/nowhere/campaign.toml"), campaign.name)
+
+
+def find_mark_status(known, signature, build, former=()):
+    entries = find_deciding_entries(known, Failure(signature, former_signatures=former), build)
+    return entries[0].status if entries else None
