@@ -117,11 +117,12 @@ def run_scenario_on_cluster(
     first_start = FirstStart()
     crash_points = CoverageRecord() if search_history is None else copy.deepcopy(search_history.crash_points)
     open_session = SESSION_OPENERS.get(plan.cluster, ExternalSession)
+    fault_types = {*log.fault_types, *_list_possible_fault_types(log, search_history)}
     failed_start: str | None = None
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points)
-        session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start))
+        session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types))
         log.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster
         if CHAOS in plan.faults:
@@ -157,7 +158,7 @@ def run_scenario_on_cluster(
         if session is not None:
             session.record_state_after_shutdown()
     if failed_start and not log.interrupted:
-        inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start)
+        inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types)
         judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
 
@@ -197,6 +198,11 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     return plan_crash_during_first_boot(log, search_history.crash_points if may_crash_nodes else None)
 
 
+def _list_possible_fault_types(log: RunLog, search_history: SearchHistory | None) -> tuple[str, ...]:
+    """A search may plan again once the cluster runs, and then use types that its first schedule lacked."""
+    return log.fault_types if search_history is None else tuple(allowed_variants_by_fault_type(log.plan))
+
+
 def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> list[UnsupportedFault]:
     return [unsupported for name in fault_types if (unsupported := cluster.check_fault_support(name))]
 
@@ -222,10 +228,7 @@ def _drop_unsupported_chaos_faults(
     Without `search_history` (the record of faults that earlier runs tried), the unsupported faults are simply removed.
     With it, a new schedule is planned from the supported fault types.
     """
-    # Find out which fault types do not work on this machine. Without `search_history`, it is enough to check the types
-    # in the current schedule. With `search_history`, the schedule may be planned again below and gain new types, so
-    # check all allowed types.
-    fault_types = log.fault_types if search_history is None else allowed_variants_by_fault_type(log.plan)
+    fault_types = _list_possible_fault_types(log, search_history)
     unsupported_faults = list_faults_ruled_out_by_io_uring(log, fault_types)
     named_types = set(map(parse_fault_type_from_name, log.plan.faults))
     log.findings += [make_untested_fault_finding(fault) for fault in unsupported_faults if fault.fault in named_types]

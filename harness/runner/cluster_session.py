@@ -6,6 +6,7 @@ implements them for real nodes, and `simulated_cluster_session.py` for the simul
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -29,6 +30,7 @@ class SessionInputs:
     log: RunLog
     progress: ProgressReporter
     first_start: FirstStart
+    fault_types: Collection[str]  # all that the run may inject
 
 
 class ClusterSession(Protocol):

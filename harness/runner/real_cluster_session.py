@@ -48,7 +48,7 @@ class RealClusterSession:
             say=inputs.progress.print_message,
         )
         try:
-            self.cluster = open_cluster(families=inputs.log.fault_types, first_start=inputs.first_start)
+            self.cluster = open_cluster(families=inputs.fault_types, first_start=inputs.first_start)
         except IoUringRefusedError:
             inputs.progress.print_message(
                 "the store asked for io_uring, which Splitbrain blocks in runs with disk faults, and did not start"
