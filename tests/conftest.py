@@ -27,6 +27,8 @@ THOROUGH_TIMEOUT_SECONDS = 3600
 MAX_WORKERS = 8  # each worker holds the compiled checker in memory
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
+collect_ignore = ["guests"]  # `python -m tests.guests` runs these on other kernels.
+
 # Tests start about a thousand processes. Without cached bytecode, each of them would compile all modules again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
