@@ -19,6 +19,7 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadGroupScheduling
 from xdist.workermanage import WorkerController
 
+from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from tests.support.sampling import THOROUGH
 
 SLOW_TEST_SECONDS = 5
@@ -90,7 +91,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
     Tests that are named on the command line run in this process, which starts sooner.
     """
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cores = count_available_cores()
     if cores == 1 or config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return 0
     workers_per_core = 1 if config.getoption("quick") else 2

@@ -24,8 +24,8 @@ jobs:
           python-version: "3.13"
 
       # Ubuntu restricts user namespaces since 24.04. Without them there are no power cuts, disk faults or packet faults.
-      - name: Allow user namespaces
-        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Allow user namespaces, and the inspection of containers
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 kernel.yama.ptrace_scope=0
 
       # EDIT: build or install your store here.
 

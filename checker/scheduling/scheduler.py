@@ -16,6 +16,7 @@ from ..verdict import INVALID, UNKNOWN
 from . import key_check, worker_pool
 from .batches import check_small_keys_in_batches
 from .key_check import KeyCheck
+from .machine_limits import count_available_cores
 
 
 class Progress(NamedTuple):
@@ -47,7 +48,7 @@ class KeyScheduler:
         self._on_progress = on_progress
         self._were_workers_requested = workers is not None
         if workers is None:
-            workers = worker_pool.count_available_cores()
+            workers = count_available_cores()
         self._worker_count = workers
         self._finished_ids: set[int] = set()  # the id() of each `KeyCheck` that needs no further attempt
         self._finished_op_count = 0

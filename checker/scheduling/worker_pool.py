@@ -75,13 +75,6 @@ class _RunningTask(NamedTuple):
     deadline_seconds: float | None  # The deadline is measured on the same clock as `BudgetMeter.elapsed_seconds`.
 
 
-def count_available_cores() -> int:
-    """Returns the number of processors that this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
-
-
 def can_fork() -> bool:
     """Returns whether it is safe to fork right now, which requires Linux and a single thread.
 

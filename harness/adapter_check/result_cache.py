@@ -105,7 +105,8 @@ def check_adapter_and_cache_result(
     entry = CacheEntry(result, {str(file): _hash_file(file) for file in programs})
     path = _cache_file_path(adapter, node_count, scope)
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_atomically(path, msgspec.json.encode(entry).decode())
+    path.parent.chmod(0o700)  # The command may hold a password that the adapter took from the environment.
+    write_atomically(path, msgspec.json.encode(entry).decode()).chmod(0o600)
     return result
 
 

@@ -23,10 +23,12 @@ from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
 
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
     caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
+    caveats += _describe_clock_steps(log)
     caveats += _describe_unfinished_moves(log)
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)
@@ -35,6 +37,13 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))
+
+
+def _describe_clock_steps(log: RunLog) -> Iterator[str]:
+    if steps := log.clock_steps:
+        first = f"{steps[0].size_ns / SECOND:+.2f} s at {steps[0].at_ns / SECOND:.1f} s"
+        more = f", and {format_count(len(steps) - 1, 'more time')}" if len(steps) > 1 else ""
+        yield f"the host's clock stepped by {first}{more}; that counts as a clock fault"
 
 
 def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
@@ -83,8 +92,14 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:
-    if types := [name for name, reason in log.unsupported_fault_types.items() if not is_other_language(reason)]:
-        yield f"not tested: {join_with_and(types)} faults, which do not work here"
+    types_by_reason: dict[str, list[str]] = {}
+    for name, reason in log.unsupported_fault_types.items():
+        if not is_other_language(reason):
+            types_by_reason.setdefault(reason, []).append(name)
+    for reason, types in types_by_reason.items():
+        yield f"not tested: {join_with_and(types)} faults, which do not work here: {reason}"
+    if (refusal := log.disks.refused_access) and not any(refusal in reason for reason in types_by_reason):
+        yield f"not tested: some crash points, since {refusal}"
     if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
         yield f"not tested, to get past earlier failures: {avoided.describe()}"
     if not log.plan.scheduled_faults:

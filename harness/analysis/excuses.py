@@ -71,16 +71,19 @@ def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:
     # Go and Rust also assert by panicking, so a clock explains only an abort that speaks of time.
     words = error_signature(crash.message)
     may_be_about_time = crash.kind is CrashKind.DELIBERATE_EXIT or WORD_ABOUT_TIME.search(words)
+    since_ns = crash.at_ns - round(EXCUSE_GRACE_NS * log.time_scale)
     refused_removals = {step.fault for step in log.fault_steps if step.evidence.get(MEMBERS_UNCHANGED)}
     for fault in log.schedule:
         if fault.id in refused_removals:
             continue
         steps = [step for step in log.fault_steps if step.fault == fault.id and step.at <= crash.at_ns]
-        is_in_force = _is_in_force(steps, since_ns=crash.at_ns - round(EXCUSE_GRACE_NS * log.time_scale))
+        is_in_force = _is_in_force(steps, since_ns)
         if crash.node in find_removed_nodes(steps) or (is_in_force and _has_removed(fault, steps, crash.node)):
             return f"it was being removed from the cluster ({fault.id})"
         if is_in_force and may_be_about_time and is_clock_fault(fault):
             return f"a clock was wrong ({fault.id})"
+    if may_be_about_time and any(step.after_ns <= crash.at_ns and step.at_ns > since_ns for step in log.clock_steps):
+        return "the host's clock had stepped"
     return None
 
 

@@ -114,6 +114,14 @@ class Recovery(msgspec.Struct):
     outage_ns: dict[str, int] = {}  # for how long they were seen to fail, if they came back
 
 
+class ClockStep(msgspec.Struct, frozen=True):
+    """A step of the host's wall clock, at some moment between two times."""
+
+    after_ns: int
+    at_ns: int
+    size_ns: int
+
+
 class RunLog(msgspec.Struct):
     """Everything that was observed during one run."""
 
@@ -131,6 +139,7 @@ class RunLog(msgspec.Struct):
     unsupported_fault_types: dict[str, str] = {}
     stored_places: tuple[Place, ...] = ()  # to which the scenario restricts its holds
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
+    clock_steps: list[ClockStep] = []
 
     # The following fields record the operations.
     # Each completed operation is stored as (end time, workload, f, type).

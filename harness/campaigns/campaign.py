@@ -21,6 +21,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
 from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
@@ -88,7 +89,9 @@ def run_campaign(
         # The adapters are loaded now, and what looked like a secret is a declared choice.
         cells = expand_campaign(campaign, file, campaign.name)
     require_writable_results_dir(out)
-    pool = pool or LocalProcessPool(parse_duration_seconds(campaign.timeout, "timeout"))
+    if pool is None:
+        progress.print_message(f"planning for {describe_machine_limits()}")
+        pool = LocalProcessPool(parse_duration_seconds(campaign.timeout, "timeout"))
     try:
         with contextlib.ExitStack() as locks:
             folder, metadata = create_or_resume_campaign_folder(

@@ -9,7 +9,6 @@ partitioned. Such a run is inconclusive, but the search still passes if most of 
 
 from __future__ import annotations
 
-import os
 import time
 import traceback
 from collections import deque
@@ -23,6 +22,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, format_outcome_counts, worst_outcome
@@ -182,7 +182,9 @@ def search_for_failing_seed(
     started = time.monotonic()
     search = SeedSearchResult([], Coverage(), requested_seeds=len(seeds))
     try:
-        _simulate_chunks_in_parallel(search, plan, seeds, budget_seconds, processes or os.cpu_count() or 1, progress)
+        _simulate_chunks_in_parallel(
+            search, plan, seeds, budget_seconds, processes or count_available_cores(), progress
+        )
     except KeyboardInterrupt:
         search.interrupted = True
     except BrokenProcessPool:

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -91,13 +91,16 @@ class DockerBackend(ClusterBackend):
         # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
         self._routes: ClientRoutes | None = None
-        self._has_unrouted_clients = False
+        self._no_routes_reason: str | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the Docker network, and sets up fault injection on its bridge if the privileges allow that.
 
         Raises `ClusterError` if the network cannot be created on this machine.
         """
+        self._no_routes_reason = _find_seccomp_problem()
+        if self._no_routes_reason and self.needs_client_routes:
+            raise ClusterError(f"the clients cannot be led to the containers, since {self._no_routes_reason}")
         # Ctrl-C is deferred until each new Docker resource has been recorded, so that the clean-up can remove it.
         with defer_interrupts():
             self.bridge = create_network(self.engine, self.run_id)
@@ -198,8 +201,7 @@ class DockerBackend(ClusterBackend):
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         """Returns the arguments of `python -m` that start a client process."""
-        if not (self.network or self.needs_client_routes or self._can_intercept_connects):
-            self._has_unrouted_clients = True
+        if self._no_routes_reason:
             return (client_module,)
         routes_file = self._temporary_folder / "routes.json"
         if self._routes is None:
@@ -208,18 +210,12 @@ class DockerBackend(ClusterBackend):
         # The client's own address exists only if the harness controls the bridge.
         return (ROUTER_MODULE, str(routes_file), address if self.network else "", client_module)
 
-    @cached_property
-    def _can_intercept_connects(self) -> bool:
-        """Tries it in a new process, since a seccomp filter cannot be removed."""
-        probe = subprocess.run([sys.executable, "-P", "-c", SECCOMP_PROBE], capture_output=True, check=False)
-        return probe.returncode == 0
-
     def _build_client_routes(self) -> ClientRoutes:
         return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE))
 
     def list_caveats(self) -> list[str]:
-        if self._has_unrouted_clients:
-            return ["not checked: whether clients connected to servers on this machine, since seccomp is unavailable"]
+        if reason := self._no_routes_reason:
+            return [f"not tested: network faults for clients, and whether they stay within the test, since {reason}"]
         endpoints = self._routes.read_host_connections() if self._routes else []
         if not endpoints:
             return []
@@ -269,6 +265,13 @@ class DockerBackend(ClusterBackend):
         has_containers = any(container.is_created for container in self.containers)
         if not (self._docker_network_exists or self.network or has_containers):
             self._ledger.delete_file()
+
+
+def _find_seccomp_problem() -> str | None:
+    """Tries it in a new process, since a seccomp filter cannot be removed."""
+    command = [sys.executable, "-P", "-c", SECCOMP_PROBE]
+    probe = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    return f"seccomp is unavailable: {probe.stderr.strip().rpartition('] ')[2]}" if probe.returncode else None
 
 
 BackendFactory = Callable[[Engine, PreparedAdapter, Path, ReportQueue, Callable[[str], None]], DockerBackend]

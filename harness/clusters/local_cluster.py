@@ -45,12 +45,14 @@ class LocalBackend(ClusterBackend):
         print_message: Callable[[str], None],
         *,
         needs_sync_tracking: bool,
+        needs_delays: bool,
         nodes_may_drop_root: bool,
     ) -> None:
         super().__init__(run_folder)
         self._on_error = reports.report_error
         self._print_message = print_message
         self._needs_sync_tracking = needs_sync_tracking
+        self._needs_delays = needs_delays
         self._nodes_may_drop_root = nodes_may_drop_root
         self._temporary_data_root: Path | None = None
 
@@ -79,7 +81,9 @@ class LocalBackend(ClusterBackend):
         Falls back to a TCP proxy if namespaces are forbidden, as on Ubuntu 24.04 and in containers.
         """
         try:
-            return NamespaceNetwork(daemon_log, self._on_error)
+            network = NamespaceNetwork(daemon_log, self._on_error)
+            if self._needs_delays and not self._needs_sync_tracking:
+                network.close_unless_it_can_delay()
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")
             # Disk faults cannot be used with the TCP proxy. The proxy needs a seccomp listener to intercept connect(),
@@ -91,6 +95,7 @@ class LocalBackend(ClusterBackend):
             except HostError as proxy_error:
                 message = f"{namespace_error}; nor can connections be redirected: {proxy_error}"
                 raise HostError(message) from proxy_error
+        return network
 
     def create_data_folder(self, node: str) -> Path:
         """Creates the node's data folder, which is normally inside the run's results folder.
@@ -176,6 +181,7 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
+        needs_delays=not {"delay", "request"}.isdisjoint(families),
         nodes_may_drop_root=_may_drop_root(adapter, node_ids),
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

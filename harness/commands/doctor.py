@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import platform
 import shutil
 import tempfile
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 from rich.markup import escape
 from rich.table import Table
 
+from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.catalog import (
     BUILTIN,
     SHIPPED_ADAPTERS,
@@ -67,7 +67,7 @@ class DoctorCheck(msgspec.Struct, frozen=True):
 def diagnose_machine_support(json: JsonOption = False) -> None:
     progress = SilentProgress() if json else make_progress_reporter()
     checks = [
-        DoctorCheck("python", works=True, message=f"{platform.python_version()}, {os.cpu_count()} processors"),
+        DoctorCheck("python", works=True, message=f"{platform.python_version()}, {describe_machine_limits()}"),
         _check_program_on_path("git", "needed for --build git:REVISION"),
         _check_program_on_path(DEMANGLER, "from binutils, needed for C++ and Rust names in crash stacks"),
         _check_program_on_path("chromium", "needed only for Splitbrain's own tests"),

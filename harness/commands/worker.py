@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from splitbrain.harness.campaigns.executors.dask import install_and_import
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.terminal_output import print_notice
@@ -54,7 +55,7 @@ def serve_remote_campaign_jobs(
     if scheduler:
         arguments = ["distributed.cli.dask_scheduler", "--host", host, "--port", str(port)]
     else:
-        threads = 1 if clusters else os.cpu_count() or 1
+        threads = 1 if clusters else count_available_cores()
         resources = [f"sim={threads}"]
         if clusters:
             resources += [f"{cluster}=1" for cluster in _detect_real_cluster_types()]

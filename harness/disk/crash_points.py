@@ -94,7 +94,7 @@ class CrashPointNamer:
             if kind == "open":
                 kind = _call_kind_of_open(listener, call, exists=exists)
         except (OSError, OverflowError):
-            # The process has died, or the call's arguments are invalid. In both cases the call changes no file.
+            # A dead process or an invalid call changes no file. `MemoryAccess` has recorded a refusal.
             return None
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None

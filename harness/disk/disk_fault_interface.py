@@ -74,6 +74,7 @@ class DiskObservations(msgspec.Struct):
     power_cuts: list[tuple[str, PowerCutLosses]] = []  # each with its node, whichever fault has caused it
     io_uring_nodes: list[str] = []  # the nodes that asked for io_uring, and were refused
     needs_io_uring: bool = False  # The store started only without the interception.
+    refused_access: str | None = None  # why some calls could not be inspected
 
 
 class TrapMode(enum.StrEnum):

@@ -175,6 +175,8 @@ class DiskDaemonClient:
             with suppress(HostError):  # The failure of a daemon has been reported already.
                 if self._call_daemon(node, "has_asked_for_io_uring"):
                     observations.io_uring_nodes.append(node)
+                if reason := self._call_daemon(node, "explain_refused_access"):
+                    observations.refused_access = reason
         return observations
 
     def has_unseen_writes(self, node: str) -> bool:

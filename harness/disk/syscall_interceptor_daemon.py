@@ -12,7 +12,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -38,8 +38,15 @@ from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path
 from splitbrain.harness.disk.syscall_trap import CrashTrap
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_open_file_limit
-from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer
-from splitbrain.harness.process.seccomp import ALL_WRITE_SYSCALLS, WRITE_SYSCALLS, SeccompListener, SystemCall
+from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, UCRED, RpcCall, RpcReply, RpcServer
+from splitbrain.harness.process.seccomp import (
+    ALL_WRITE_SYSCALLS,
+    WRITE_SYSCALLS,
+    MemoryAccess,
+    SeccompListener,
+    SystemCall,
+)
+from splitbrain.harness.process.yama import advise_on_refused_access
 
 MAX_LAUNCHER_MESSAGE_BYTES = 4096
 # These errors mean that the caller was killed, or that the kernel will reject the call.
@@ -48,6 +55,7 @@ FSYNC_SYSCALLS = frozenset({"fsync", "fdatasync"})
 # These calls discard data. Naming all others too would slow the node down.
 ACTIVITY_SYSCALLS = frozenset(name for name, call in SYSCALL_SIGNATURES.items() if call.kind in {"rename", "truncate"})
 MAX_ACTIVITY_CALLS = 50
+UNREADABLE_MEMORY = "the paths that a node creates, renames and unlinks cannot be read from its memory"
 
 
 class InterceptedSync(NamedTuple):
@@ -72,6 +80,7 @@ class NodeDisk:
         self._changes = FileChanges(data_folder)
         self._are_writes_crash_points = False
         self._has_asked_for_io_uring = False
+        self._memory_access = MemoryAccess()
         # The error message, if a sync could not be recorded. After such an error, `cut_power` refuses to run, because
         # it might discard data that the store has synced.
         self._tracking_error: str | None = None
@@ -98,6 +107,10 @@ class NodeDisk:
         """
         self._volumes = None if mounts is None else ContainerVolumes(mounts)
         self._namer.set_volumes(self._volumes)
+        if mounts is not None:  # The node may not name a file before its faults are chosen.
+            pid, _, _ = UCRED.unpack(launcher_socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))
+            with suppress(OSError):
+                os.close(self._memory_access.open_memory(pid))
         self._activity.earlier_calls, self._activity.calls = self._activity.earlier_calls | self._activity.calls, set()
         if pending_trap is not None:
             self.arm_trap(pending_trap)
@@ -123,7 +136,7 @@ class NodeDisk:
         self._loop.set_reader(launcher_socket.fileno(), None)
         launcher_socket.close()
         if listener_fds:
-            listener = SeccompListener(listener_fds[0])
+            listener = SeccompListener(listener_fds[0], self._memory_access)
             self._loop.set_reader(listener.fd, partial(self._handle_next_syscall, listener))
         else:
             # An empty reply is not an error. It means that the node was killed while it was starting.
@@ -279,7 +292,12 @@ class NodeDisk:
         activity, self._activity = self._activity, FileActivity()
         return activity
 
+    def explain_refused_access(self) -> str | None:
+        return f"{UNREADABLE_MEMORY}; {advise_on_refused_access()}" if self._memory_access.was_refused else None
+
     def check_readable(self) -> None:
+        if not self._memory_access.was_granted and (reason := self.explain_refused_access()):
+            raise ValueError(reason)
         for path in (self._data_folder, *self._data_folder.rglob("*")):
             if not os.access(path, os.R_OK) and path.exists():
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))

@@ -19,4 +19,5 @@ def measure_seconds_since_clock_fault(log: RunLog, active_faults: Collection[str
             ends_ns[step.fault] = now_ns
         elif step.fault in ends_ns and step.phase == FaultPhase.HEAL_CONFIRMED:
             ends_ns[step.fault] = min(step.at, now_ns)
-    return (now_ns - max(ends_ns.values())) // MILLISECOND / 1000 if ends_ns else None
+    times_ns = [*ends_ns.values(), *(step.at_ns for step in log.clock_steps[-1:])]
+    return (now_ns - max(times_ns)) // MILLISECOND / 1000 if times_ns else None

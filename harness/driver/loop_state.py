@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from splitbrain.harness.analysis.replica_comparison import ReadReplica
-from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
+from splitbrain.harness.analysis.run_log import ClockStep, RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
@@ -79,6 +79,7 @@ class LoopState:
     before_load: Callable[[], object] = lambda: None
     frozen_reads: FrozenReadDetector = field(default_factory=FrozenReadDetector)
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
+    find_clock_step: Callable[[int], ClockStep | None] | None = None  # None in simulated time
     may_add_faults: bool = False  # Only a search may: replays and experiments must keep to their faults.
     follow_ups: FollowUps | None = None
     introspection: Introspection | None = None

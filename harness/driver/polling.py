@@ -11,7 +11,10 @@ from splitbrain.harness.driver.operations import handle_completion
 
 def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
     """Waits for operation results, fault progress or node events, and handles them. Gives up at `deadline_ns`."""
-    for report in loop.cluster.poll(deadline_ns):
+    reports = loop.cluster.poll(deadline_ns)
+    if loop.find_clock_step and (step := loop.find_clock_step(loop.elapsed_ns())):
+        loop.log.clock_steps.append(step)
+    for report in reports:
         match report:
             case Completion():
                 handle_completion(loop, report)

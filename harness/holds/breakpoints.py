@@ -16,6 +16,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from splitbrain.harness.process.code_patches import NO_PATCHES
+from splitbrain.harness.process.tree import has_lost_memory
+
 INT3 = 0xCC
 AT_ENTRY = 9
 MAX_SPAN_BYTES = 16_384
@@ -66,7 +69,18 @@ class Breakpoints:
                 start = span[0]
                 for place in span:
                     code[place - start] = bytes_by_place[place]
-                os.pwrite(self._memory_fd, code, self.base_address + start)
+                self._write(self.base_address + start, code)
+
+    def check_writable(self) -> None:
+        address = _find_entry_point(self._pid)
+        self._write(address, os.pread(self._memory_fd, 1, address))
+
+    def _write(self, address: int, code: bytes | bytearray) -> None:
+        try:
+            os.pwrite(self._memory_fd, code, address)
+        except OSError as error:
+            if not has_lost_memory(self._pid):
+                raise OSError(error.errno, NO_PATCHES) from error
 
     def _read_span(self, span: list[int]) -> bytes:
         """Returns nothing if the process is gone."""
@@ -95,9 +109,13 @@ def _split_into_spans(places: Iterable[int]) -> Iterator[list[int]]:
         start = end
 
 
+def _find_entry_point(pid: int) -> int:
+    return int(dict(struct.iter_unpack("=QQ", Path(f"/proc/{pid}/auxv").read_bytes())).get(AT_ENTRY, 0))
+
+
 def _find_base_address(pid: int) -> int:
     """Returns what to add to an offset in the executable file to get the address of that code."""
-    entry_point = dict(struct.iter_unpack("=QQ", Path(f"/proc/{pid}/auxv").read_bytes())).get(AT_ENTRY, 0)
+    entry_point = _find_entry_point(pid)
     for line in Path(f"/proc/{pid}/maps").read_bytes().splitlines():
         addresses, _, offset, *_ = line.split()
         start, end = (int(address, 16) for address in addresses.split(b"-"))

@@ -23,13 +23,14 @@ from splitbrain.harness.holds.breakpoints import identify_executable
 from splitbrain.harness.holds.go_process import GoProcessFinder
 from splitbrain.harness.holds.places import Place, UnsupportedProgramError
 from splitbrain.harness.holds.tracer_daemon import PROCESS_GONE, TraceReport, TraceRequest
+from splitbrain.harness.process.code_patches import NO_PATCHES
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import format_os_error
+from splitbrain.harness.process.yama import advise_on_refused_access
 from splitbrain.harness.util.errors import HostError
 
 STALLED_AFTER_SECONDS = 1.0
 DAEMON_EXIT_SECONDS = 3.0
-YAMA_SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
 INVISIBLE_REASON = "the node's processes are not visible on this machine"
 
 
@@ -96,8 +97,7 @@ class Tracer:
                     if trace_id is not None:
                         self.call_daemon("stop", trace_id)
         except (PermissionError, HostError) as error:
-            scope = YAMA_SCOPE.read_text(encoding="ascii").strip() if YAMA_SCOPE.exists() else "0"
-            hint = f"; kernel.yama.ptrace_scope is {scope}" if scope != "0" else ""
+            hint = "" if NO_PATCHES in str(error) else f"; {advise_on_refused_access()}"
             return f"the node cannot be traced: {format_os_error(error)}{hint}"
         return None if pids else INVISIBLE_REASON
 

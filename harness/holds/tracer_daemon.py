@@ -21,7 +21,7 @@ from splitbrain.harness.holds.tracee import Tracee, TraceState
 from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.process.forked_child import run_module_main, start_forked_child
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, ReapingRpcServer, RpcCall, RpcReply
-from splitbrain.harness.stacks import ptrace
+from splitbrain.harness.stacks import patch_mailbox, ptrace
 from splitbrain.harness.util.units import SECOND
 
 TICK_SECONDS = 0.004
@@ -166,6 +166,7 @@ class TracerDaemon(ReapingRpcServer):
             breakpoints.add_places(request.tries)
             self._original_bytes.setdefault(request.executable_id, {}).update(breakpoints.original_bytes)
             trace.tracee.attach_threads()
+            breakpoints.check_writable()
         except OSError:
             trace.stop()
             raise
@@ -203,5 +204,6 @@ class TracerDaemon(ReapingRpcServer):
 
 def main() -> None:
     daemon = TracerDaemon(socket.socket(fileno=0))
+    patch_mailbox.open_mailbox()
     daemon.send_reply(RpcReply(STATUS_REPLY_ID))
     daemon.serve_calls(daemon.handle_call)

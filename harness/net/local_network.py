@@ -112,6 +112,14 @@ class NamespaceNetwork(LocalNetwork):
     def add_address(self, address: str) -> None:
         self.rpc.call_method("add_address", address)
 
+    def close_unless_it_can_delay(self) -> None:
+        """Raises `HostError` on a kernel such as that of WSL 2, where only relays can delay connections."""
+        try:
+            self.rpc.call_method("check_packet_detours")
+        except HostError:
+            self.close()
+            raise
+
 
 class ProxyNetwork(LocalNetwork):
     """Gives each node a loopback address (127.0.x.n), and routes the TCP connections between them through a proxy.

@@ -25,8 +25,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from splitbrain.harness.process.code_patches import write_as_tracer
 from splitbrain.harness.process.ledger import read_process_start_time
-from splitbrain.harness.process.tree import have_all_stopped
+from splitbrain.harness.process.tree import has_lost_memory, have_all_stopped
+from splitbrain.harness.process.yama import advise_on_refused_access
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import SECOND
 
@@ -145,12 +147,16 @@ class ProcessClocks:
             self._patch_vdso(vdso_start, vdso_image)
             self._set_aside_readers_in_syscall()
             cleanup.pop_all()
-        except (FileNotFoundError, ProcessLookupError) as error:
-            raise ClockBusyError(f"process {pid} has ended") from error
         except OSError as error:
-            raise HostError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
+            raise self._explain_error(error) from error
         finally:
             cleanup.close()
+
+    def _explain_error(self, error: OSError) -> HostError:
+        if isinstance(error, FileNotFoundError | ProcessLookupError) or has_lost_memory(self._pid):
+            return ClockBusyError(f"process {self._pid} has ended")
+        advice = f"; {advise_on_refused_access()}" if isinstance(error, PermissionError) else ""
+        return HostError(f"the clocks of process {self._pid} cannot be replaced: {error.strerror or error}{advice}")
 
     def _await_stopped_threads(self) -> dict[Path, int]:
         """Waits until SIGSTOP has paused all threads of the process, and returns their program counters.
@@ -231,11 +237,13 @@ class ProcessClocks:
         return content
 
     def _write_memory(self, address: int, content: bytes) -> None:
-        written_bytes = os.pwrite(self._memory_fd, content, address)
-        if not written_bytes:
-            raise ClockBusyError(f"process {self._pid} has ended")
-        if written_bytes != len(content):
-            raise OSError("its memory cannot be written")
+        with suppress(OSError):
+            if os.pwrite(self._memory_fd, content, address) == len(content):
+                return
+        try:
+            write_as_tracer(self._pid, address, content)
+        except OSError as error:
+            raise self._explain_error(error) from error
 
     def _skew_address(self, clock_id: int) -> int:
         return self._code_address + SKEWS_OFFSET + CLOCK_SKEW_STRUCT.size * clock_id

@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 from splitbrain.harness.process.seccomp_launcher import SYSCALL_NUMBER_HEADER, install_filter
 from splitbrain.harness.process.syscall_numbers import ARCHITECTURES, X32_SYSCALL_BIT, Architecture
+from splitbrain.harness.process.tree import has_lost_memory
 
 # The following flags are from asm-generic/fcntl.h, asm-generic/mman-common.h and linux/fs.h. O_SYNC includes O_DSYNC.
 O_DSYNC = 0o10000
@@ -179,11 +180,30 @@ def sigstop_after_syscall(call: SystemCall) -> None:
     _libc.syscall(*map(ctypes.c_long, (tkill_number, call.thread_id, signal.SIGSTOP)))
 
 
+class MemoryAccess:
+    """Opens the memory of a node's threads, and remembers whether the kernel has allowed that."""
+
+    def __init__(self) -> None:
+        self.was_granted = self.was_refused = False
+
+    def open_memory(self, thread_id: int, flags: int = os.O_RDONLY) -> int:
+        try:
+            fd = os.open(f"/proc/{thread_id}/mem", flags)
+        except PermissionError as error:
+            if has_lost_memory(thread_id):
+                raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from error
+            self.was_refused = True
+            raise
+        self.was_granted = True
+        return fd
+
+
 class SeccompListener:
     """Receives the intercepted system calls of one program and its descendants, and responds to them."""
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, access: MemoryAccess | None = None) -> None:
         self.fd = fd
+        self._access = access or MemoryAccess()
         self._poller = select.poll()
         self._poller.register(fd, select.POLLIN)
         syscall_numbers = ARCHITECTURES[platform.machine()].syscall_numbers
@@ -223,7 +243,7 @@ class SeccompListener:
         Raises `ProcessLookupError` if that system call is no longer waiting for a response, and another `OSError` if
         access is denied.
         """
-        memory_fd = os.open(f"/proc/{call.thread_id}/mem", flags)
+        memory_fd = self._access.open_memory(call.thread_id, flags)
         try:
             if not self.is_call_pending(call):
                 raise ProcessLookupError

@@ -33,6 +33,11 @@ SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
 # This flag (Linux 5.19) keeps non-fatal signals from interrupting an intercepted call. Go sends many such signals.
 SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV = 32
 
+OTHER_LISTENER = (
+    "Splitbrain runs below another seccomp listener, and Linux allows only one: on WSL 2, set networkingMode=nat in"
+    " .wslconfig and run `wsl --shutdown`; elsewhere, leave the sandbox"
+)
+
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -63,7 +68,8 @@ def install_filter(message: bytes) -> int:
 
 def _check_libc_result(result: int) -> int:
     if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        number = ctypes.get_errno()
+        raise OSError(number, OTHER_LISTENER if number == errno.EBUSY else os.strerror(number))
     return result
 
 

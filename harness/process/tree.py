@@ -95,6 +95,14 @@ def have_all_exited(pids: Iterable[int]) -> bool:
     return _are_all_threads_in_states(pids, EXITED_STATES)
 
 
+def has_lost_memory(pid: int) -> bool:
+    """Returns whether the main thread is exiting or gone. /proc may then refuse access that it has allowed before."""
+    try:
+        return Path(f"/proc/{pid}/statm").read_bytes().startswith(b"0 ")
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
 def _are_all_threads_in_states(pids: Iterable[int], states: frozenset[str | None]) -> bool:
     return all(_read_task_state(thread) in states for pid in pids for thread in _list_thread_folders(pid))
 

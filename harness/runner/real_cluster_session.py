@@ -12,6 +12,7 @@ from splitbrain.harness.analysis.logged_errors import record_node_log_positions
 from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
+from splitbrain.harness.clusters.host_clock import HostClockMonitor
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.rare_effects import RareEffectDetector
 from splitbrain.harness.clusters.real_cluster import COMMAND_SECONDS, RealCluster
@@ -68,6 +69,7 @@ class RealClusterSession:
         If the adapter can read each node's local data, the replicas are compared at the end.
         """
         self.cluster.enable_automatic_restarts()
+        loop.find_clock_step = HostClockMonitor().find_step
         loop.list_down_nodes = self.cluster.list_down_nodes
         loop.stop_restarting = self.cluster.stop_restarting
         loop.end_load = self.cluster.end_load

@@ -11,7 +11,7 @@ import os
 import resource
 import time
 
-from splitbrain.harness.stacks import libdw, ptrace, symbolizer
+from splitbrain.harness.stacks import libdw, patch_mailbox, ptrace, symbolizer
 from splitbrain.harness.stacks.traced_process import TracedProcess
 
 CRASH_SIGNALS = {signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGTRAP, signal.SIGFPE}
@@ -44,6 +44,7 @@ class CrashTracer:
         pid = os.fork()
         if pid and not self._problem:
             try:
+                patch_mailbox.open_mailbox()
                 ptrace.send_request(ptrace.SEIZE, pid, OPTIONS)
             except OSError as error:
                 self._problem = REFUSED.format(error.strerror)

@@ -95,7 +95,7 @@ class Etcd(BasicOperations, SupportsWatch):
         "pre_vote": ("true", "false"),
     }
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
-    _external_maintenance = ("defragment", "move_leader")  # The others discard or read data that is not the run's.
+    _external_maintenance = ()  # All of it acts on the whole store.
 
     def __init_subclass__(cls) -> None:
         """Disables randomized settings in a subclass that overrides `prepare` or `environment`.

@@ -1,7 +1,7 @@
 """Defines the interface of worker pools, and a pool that forks one local process per job.
 
-To decide how many jobs can run in parallel, the pool needs to know their CPU use. A simulated run uses one core. For
-each type of real cluster, the pool runs the first job alone and measures its CPU use.
+A simulated run uses one core. The first run of each store, size and load runs alone, and the pool measures its CPU and
+memory. As many as fit within the machine's limits then run in parallel.
 
 Worker processes are killed if their parent dies.
 """
@@ -14,7 +14,7 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from multiprocessing import connection, get_context
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -22,6 +22,8 @@ from typing import Protocol
 
 import msgspec
 
+from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota, measure_memory_limit_bytes
+from splitbrain.harness.campaigns.executors.usage_meter import Usage, UsageMeter
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
@@ -30,6 +32,8 @@ from splitbrain.harness.campaigns.jobs import (
     run_job,
     summarize_run_for_campaign,
 )
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
@@ -40,7 +44,8 @@ MIN_CORES_PER_JOB = 0.5
 OVERCOMMIT_CORES = 0.25  # Parallel jobs may exceed the machine's CPU capacity by this many cores.
 POLL_TIMEOUT_SECONDS = 0.5
 JOB_TIMEOUT_MARGIN_SECONDS = 600.0
-PROC_STAT = Path("/proc/stat")
+MEMORY_MARGIN = 1.5  # Other seeds may need more than the measured one.
+SIMULATION_USAGE = Usage(1.0, 200 * 2**20)
 
 JobRunner = Callable[[Job], JobResult]
 
@@ -81,42 +86,43 @@ class _JobProcess(msgspec.Struct):
     job: Job
     process: BaseProcess
     result_pipe: connection.Connection
-    reserved_cores: float
     started_at: float
     timeout_seconds: float
-    # The CPU time that the whole machine had used when the job started. Its increase by the end of the job shows how
-    # much CPU the job needs. It is None if other jobs run at the same time, because they would distort the measurement.
-    machine_cpu_seconds_at_start: float | None
+    meter: UsageMeter | None
     interrupted: bool = False
 
 
 class LocalProcessPool(WorkerPool):
     """Runs each job in a forked process.
 
-    By default, the machine's CPU capacity limits how many jobs run in parallel. `max_jobs` overrides that limit.
+    By default, the machine's CPU and memory limit how many jobs run in parallel. `max_jobs` overrides that limit.
     """
 
     def __init__(
         self, timeout_seconds: float = 0.0, cores: int = 0, job_runner: JobRunner = run_job, max_jobs: int = 0
     ) -> None:
         self._max_jobs = max_jobs
-        self._cores = cores or os.cpu_count() or 1
+        self._cores = cores or measure_cpu_quota()
+        self._memory_bytes = measure_memory_limit_bytes()
         self._timeout_seconds = timeout_seconds
         self._job_runner = job_runner
         self._workers: list[_JobProcess] = []
-        self._cores_by_cluster: dict[str, float] = {"sim": 1.0}
+        self._usages: dict[Hashable, Usage] = {}
         self._pending_error: ResultsWriteError | None = None
 
-    def _estimate_cores_needed(self, job: Job) -> float:
-        return self._cores_by_cluster.get(job.plan.cluster, float(self._cores))
+    def _find_usage(self, job: Job) -> Usage | None:
+        return SIMULATION_USAGE if job.plan.cluster == "sim" else self._usages.get(_get_usage_key(job.plan))
 
     def has_capacity_for(self, job: Job) -> bool:
         if self._max_jobs:
             return len(self._workers) < self._max_jobs
         if not self._workers:
             return True
-        reserved_cores = sum(worker.reserved_cores for worker in self._workers)
-        return reserved_cores + self._estimate_cores_needed(job) <= self._cores + OVERCOMMIT_CORES
+        usages = list(map(self._find_usage, (job, *(worker.job for worker in self._workers))))
+        known = list(filter(None, usages))
+        cores = sum(max(each.cores, MIN_CORES_PER_JOB) for each in known)
+        memory_bytes = MEMORY_MARGIN * sum(each.memory_bytes for each in known)
+        return all(usages) and cores <= self._cores + OVERCOMMIT_CORES and memory_bytes <= self._memory_bytes
 
     def submit_job(self, job: Job) -> None:
         # Forking is faster than starting a new interpreter, which would have to import everything again. It is safe
@@ -126,15 +132,14 @@ class LocalProcessPool(WorkerPool):
         process = context.Process(target=_run_job_in_child, args=(job, self._job_runner, write_end, os.getpid()))
         process.start()
         write_end.close()
-        is_measured = job.plan.cluster not in self._cores_by_cluster
+        assert process.pid
         worker = _JobProcess(
             job=job,
             process=process,
             result_pipe=read_end,
-            reserved_cores=self._estimate_cores_needed(job),
             started_at=time.monotonic(),
             timeout_seconds=compute_job_timeout_seconds(job, self._timeout_seconds),
-            machine_cpu_seconds_at_start=read_machine_cpu_seconds() if is_measured else None,
+            meter=None if self._max_jobs or self._find_usage(job) else UsageMeter(process.pid),
         )
         self._workers.append(worker)
 
@@ -145,6 +150,8 @@ class LocalProcessPool(WorkerPool):
         ready_pipes = connection.wait([worker.result_pipe for worker in self._workers], timeout=POLL_TIMEOUT_SECONDS)
         results = []
         for worker in list(self._workers):
+            if worker.meter:
+                worker.meter.sample_processes()
             is_ready = worker.result_pipe in ready_pipes
             timed_out = not is_ready and time.monotonic() > worker.started_at + worker.timeout_seconds
             if timed_out:
@@ -180,10 +187,11 @@ class LocalProcessPool(WorkerPool):
             if timed_out:
                 cause = f"was killed after {worker.timeout_seconds:.0f} s, its time limit"
             return make_failed_job_result(worker.job, f"the process of this run {cause}")
-        if worker.machine_cpu_seconds_at_start is not None:
-            cpu_seconds = read_machine_cpu_seconds() - worker.machine_cpu_seconds_at_start
-            cores = cpu_seconds / (time.monotonic() - worker.started_at)
-            self._cores_by_cluster[worker.job.plan.cluster] = min(max(cores, MIN_CORES_PER_JOB), float(self._cores))
+        if worker.meter and result.record.outcome != Outcome.INFRASTRUCTURE:  # Its nodes may not have started.
+            if worker.job.plan.cluster == "docker" and result.record.run:
+                with contextlib.suppress(OSError):
+                    worker.meter.add_containers(Path(result.record.run))
+            self._usages[_get_usage_key(worker.job.plan)] = worker.meter.compute_usage()
         return result
 
     def count_active_jobs(self) -> int:
@@ -249,11 +257,5 @@ def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.C
         os._exit(exit_status)
 
 
-def read_machine_cpu_seconds() -> float:
-    """Returns the CPU time used so far, summed over all cores. In a container, this may be the whole host's time."""
-    try:
-        totals = PROC_STAT.read_text(encoding="ascii").splitlines()[0]
-        user, nice, system, _idle, _iowait, *interrupt_ticks = map(int, totals.split()[1:8])
-    except (OSError, ValueError):
-        return 0.0
-    return (user + nice + system + sum(interrupt_ticks)) / os.sysconf("SC_CLK_TCK")
+def _get_usage_key(plan: Plan) -> Hashable:
+    return plan.cluster, plan.system, plan.nodes, plan.rate

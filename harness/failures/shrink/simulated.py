@@ -17,7 +17,6 @@ always gives the same result.
 
 from __future__ import annotations
 
-import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -27,6 +26,7 @@ from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
+from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from splitbrain.harness.diagnosis.failure import Failure, Match
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, record_failure
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
@@ -167,7 +167,7 @@ def shrink_simulated_run(
     start_time = time.monotonic()
     original = _repeat_recorded_failure(scenario)
     failure = Failure(original.signature)
-    with _SimulationPool(start_time + budget_seconds, progress, processes or os.cpu_count() or 1) as pool:
+    with _SimulationPool(start_time + budget_seconds, progress, processes or count_available_cores()) as pool:
         shrinker = _SimulatedShrinker(original, failure, pool)
         ended_by = ShrinkEnd.COMPLETED
         try:

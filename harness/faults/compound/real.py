@@ -296,6 +296,8 @@ def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls
             if ctx.optional_disks is None:
                 return ctx.no_disks_reason or "this run does not intercept the nodes' syncs"
             ctx.disks.sync_counts(node.name)
+            if compound.fault_types & DISK_FAULT_TYPES - {"stall"}:
+                ctx.disks.check_readable(node.name)
         if "clock" in compound.fault_types:
             call_on_each_process_clock(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
     except HostError as error:

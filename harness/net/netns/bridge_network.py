@@ -10,7 +10,7 @@ The chain `forward` filters traffic between nodes. The chains `input` and `outpu
 machine, where the clients of a Docker cluster run.
 
 The rules are on the bridge rather than in each node's network namespace. Rules in a container vanish when it restarts,
-which would silently heal the partition. nft(8) shows the table like this:
+so `receiver_tables.py` is only the fallback. nft(8) shows the table like this:
 
     table bridge NAME {
         flags owner
@@ -28,10 +28,10 @@ from contextlib import closing
 
 from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
 from splitbrain.harness.net.netns.lost_responses import create_response_drop_nft_table
-from splitbrain.harness.net.netns.nftables import BRIDGE_CHAINS, AddressPairTable
 from splitbrain.harness.net.netns.nftables_expressions import drop_packet
 from splitbrain.harness.net.netns.packet_faults import ImpairmentController
 from splitbrain.harness.net.netns.probes import NetworkProber
+from splitbrain.harness.net.netns.receiver_tables import LinkFilter, ReceiverTables, create_link_filter
 from splitbrain.harness.net.netns.resets import reset_connections_between_addresses
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
 from splitbrain.harness.net.request_faults import RequestFaultSettings
@@ -41,12 +41,12 @@ from splitbrain.harness.util.errors import HostError
 DETOUR_ONLY: Impairment = {}  # It leads packets through the packet fault daemon, and leaves them alone.
 
 
-def create_packet_drop_nft_table(name: str) -> AddressPairTable:
+def create_packet_drop_nft_table(name: str) -> LinkFilter:
     """Creates an nftables table that drops all packets between the address pairs added to it.
 
     Raises `HostError` if the kernel rejects the table.
     """
-    return AddressPairTable("bridge", name, "cut", [drop_packet()], BRIDGE_CHAINS)
+    return create_link_filter(name, "cut", [drop_packet()])
 
 
 class BridgeNetwork:
@@ -60,12 +60,12 @@ class BridgeNetwork:
 
         Raises `HostError` if either step fails.
         """
-        self.mechanism = f"drop in table bridge {table_name} of the kernel's packet filter"
         self._table_name = table_name
         self._partition_table = create_packet_drop_nft_table(table_name)
+        self.mechanism = f"drop in table {self._partition_table.family} {table_name} of the kernel's packet filter"
         self._impairments = ImpairmentController(table_name, bridge, has_host_addresses=bool(host_addresses))
-        self._response_drop_table: AddressPairTable | None = None
-        self._response_drop_lock = threading.Lock()
+        self._response_drop_table: LinkFilter | None = None
+        self._response_drop_lock = threading.RLock()
         self._links_by_request_fault: dict[str, set[AddressPair]] = {}
         self._prober = NetworkProber()
         try:
@@ -91,9 +91,17 @@ class BridgeNetwork:
         """
         self._impairments.hook_new_bridge_ports()
         self._prober.register_address(address, netns_path)
+        self._follow_namespaces()
 
     def unregister_address(self, address: str) -> None:
         self._prober.unregister_address(address)
+        self._follow_namespaces()
+
+    def _follow_namespaces(self) -> None:
+        with self._response_drop_lock:
+            for table in (self._partition_table, self._response_drop_table):
+                if isinstance(table, ReceiverTables):
+                    table.follow_namespaces(self._prober.list_namespaces())
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:
         self._partition_table.add_pairs(pairs)
@@ -103,6 +111,9 @@ class BridgeNetwork:
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
         return self._partition_table.read_packet_counts()
+
+    def check_packet_detours(self) -> None:
+        self._impairments.check_support()
 
     def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         self._impairments.add_impairment(pairs, impairment)
@@ -115,6 +126,7 @@ class BridgeNetwork:
             if self._response_drop_table:
                 raise HostError("responses are already being dropped")
             self._response_drop_table = create_response_drop_nft_table(self._table_name, allowed_packets)
+            self._follow_namespaces()
             self._response_drop_table.add_pairs(pairs)
 
     def stop_dropping_responses(self) -> dict[AddressPair, int]:

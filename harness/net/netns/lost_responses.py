@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import socket
 
-from splitbrain.harness.net.netns.nftables import BRIDGE_CHAINS, AddressPairTable
 from splitbrain.harness.net.netns.nftables_expressions import (
     drop_packet,
     load_packet_bytes,
@@ -29,6 +28,7 @@ from splitbrain.harness.net.netns.nftables_expressions import (
     match_all_but_first_packets,
     match_register_value,
 )
+from splitbrain.harness.net.netns.receiver_tables import LinkFilter, create_link_filter
 
 # These are the positions of the protocol number and of the TCP flags, in bytes from the start of the IP header. The
 # second assumes the usual IP header of 20 bytes, without options.
@@ -50,7 +50,7 @@ MATCH_TCP_PUSH = (
 )
 
 
-def create_response_drop_nft_table(name: str, allowed_packets: int) -> AddressPairTable:
+def create_response_drop_nft_table(name: str, allowed_packets: int) -> LinkFilter:
     """Creates the nftables table that drops responses on chosen links, but still lets connections open and close.
 
     Raises `HostError` if the kernel rejects the table.
@@ -59,4 +59,4 @@ def create_response_drop_nft_table(name: str, allowed_packets: int) -> AddressPa
     if allowed_packets:
         action.append(match_all_but_first_packets(min(allowed_packets, MAX_ALLOWED_PACKETS)))
     action.append(drop_packet())
-    return AddressPairTable("bridge", f"{name}-mute", "mute", action, BRIDGE_CHAINS, MATCH_TCP_PUSH)
+    return create_link_filter(f"{name}-mute", "mute", action, MATCH_TCP_PUSH)

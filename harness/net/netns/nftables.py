@@ -43,6 +43,7 @@ from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.util.errors import HostError
 
 # The following definitions are from linux/netfilter.h, linux/netfilter_ipv4.h and linux/netfilter_bridge.h.
+NFPROTO_INET = 1
 NFPROTO_NETDEV = 5
 NFPROTO_BRIDGE = 7
 NF_NETDEV_INGRESS = 0
@@ -102,7 +103,12 @@ TYPE_IPADDR = 7
 TYPE_BITS = 6
 ADDRESS_PAIR_KEY_TYPE = TYPE_IPADDR << TYPE_BITS | TYPE_IPADDR
 
-FAMILY_NUMBERS = {"netdev": NFPROTO_NETDEV, "bridge": NFPROTO_BRIDGE}
+FAMILY_NUMBERS = {"inet": NFPROTO_INET, "netdev": NFPROTO_NETDEV, "bridge": NFPROTO_BRIDGE}
+KERNEL_OPTIONS = {
+    "inet": "CONFIG_NF_TABLES_INET",
+    "netdev": "CONFIG_NFT_FWD_NETDEV, and for containers Linux 5.16",
+    "bridge": "CONFIG_NF_TABLES_BRIDGE",
+}
 # This priority runs the rules before connection tracking. So they apply to every packet, including those of established
 # connections.
 CHAIN_PRIORITY = NF_IP_PRI_RAW
@@ -112,6 +118,10 @@ PAIR_SET_ID = 1
 BATCH_HEADER = NFGENMSG.pack(socket.AF_UNSPEC, NFNETLINK_V0, NFNL_SUBSYS_NFTABLES)
 BATCH_BEGIN = NetlinkMessage(NFNL_MSG_BATCH_BEGIN, 0, BATCH_HEADER)
 BATCH_END = NetlinkMessage(NFNL_MSG_BATCH_END, 0, BATCH_HEADER)
+
+
+class MissingFeatureError(HostError):
+    """The kernel was built without a part of nftables."""
 
 
 class NftablesChain(msgspec.Struct, frozen=True):
@@ -151,6 +161,7 @@ class AddressPairTable:
         Both arguments are nftables expressions. The set counts the matching packets of each pair.
         """
         self.name = name
+        self.family = family
         self._family = FAMILY_NUMBERS[family]
         self._set_name = set_name
         self._rule_expressions = [*condition, *match_address_pair_in_set(set_name, PAIR_SET_ID), *action]
@@ -160,7 +171,7 @@ class AddressPairTable:
             self._create_table(self._build_chain_requests(chains))
         except NetlinkError as error:
             self._netlink.close()
-            raise HostError(f"an nftables table of the {family} family cannot be created: {error}") from error
+            raise _explain_refusal(family, error) from error
 
     def _create_table(self, chain_requests: list[NetlinkMessage]) -> None:
         try:
@@ -232,7 +243,10 @@ class AddressPairTable:
 
     def add_chains(self, chains: Iterable[NftablesChain]) -> None:
         """Applies the table's rule at more netfilter hooks."""
-        self._commit_transaction(self._build_chain_requests(chains))
+        try:
+            self._commit_transaction(self._build_chain_requests(chains))
+        except NetlinkError as error:
+            raise _explain_refusal(self.family, error) from error
 
     def add_pairs(self, pairs: Collection[AddressPair]) -> None:
         """Adds address pairs to the set. Their counters start at 0."""
@@ -273,6 +287,13 @@ class AddressPairTable:
         with self._lock:
             _try_delete_table(self._netlink, self._family, self.name)
             self._netlink.close()
+
+
+def _explain_refusal(family: str, error: NetlinkError) -> HostError:
+    message = f"an nftables table of the {family} family cannot be created: {error}"
+    if error.code in {errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ENOENT}:
+        return MissingFeatureError(f"{message}; it needs a kernel with {KERNEL_OPTIONS[family]}")
+    return HostError(message)
 
 
 def _build_nftables_request(family: int, message_type: int, *attributes: bytes, flags: int = 0) -> NetlinkMessage:

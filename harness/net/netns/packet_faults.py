@@ -91,6 +91,10 @@ class ImpairmentController:
         self._has_draining_pairs = threading.Event()
         self._lock = threading.RLock()
 
+    def check_support(self) -> None:
+        chain = NftablesChain("probe", NF_NETDEV_INGRESS, self._bridge)
+        AddressPairTable("netdev", self._table_name, "slow", forward_packet_to_interface(0), [chain]).close()
+
     def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         with self._lock:
             if not self._daemon or self._daemon.poll() is not None:
@@ -210,7 +214,12 @@ class ImpairmentController:
         action = forward_packet_to_interface(self._daemon_port_index)
         self._table = AddressPairTable("netdev", self._table_name, "slow", action, chains)
         self._hooked_ports = set()
-        self.hook_new_bridge_ports()
+        try:
+            self.hook_new_bridge_ports()
+        except HostError:  # A table without chains would let the next fault seem to work.
+            self._table.close()
+            self._table = None
+            raise
         return self._table
 
     def hook_new_bridge_ports(self) -> None:

@@ -61,6 +61,10 @@ class NetworkProber:
         with self._lock:
             return self._netns_paths.get(address)
 
+    def list_namespaces(self) -> list[str]:
+        with self._lock:
+            return list(self._netns_paths.values())
+
     def unregister_address(self, address: str) -> None:
         """Forgets an IP address that no longer exists. Later probes skip all links to and from that address."""
         with self._lock:

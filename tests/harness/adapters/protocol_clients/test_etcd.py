@@ -147,7 +147,7 @@ def test_other_data_of_an_external_cluster_is_left_alone(gateway):
     assert "compact" in read_maintenance_actions(adapter)
     adapter.settings = EXTERNAL
     adapter.prepare()
-    assert read_maintenance_actions(adapter) == ["defragment", "move_leader"]
+    assert read_maintenance_actions(adapter) == []
     Store.maintenance = Etcd.maintenance
     assert "compact" in read_maintenance_actions(adapter)
     adapter.local_state(NODES[0])

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
+from splitbrain.harness.campaigns.executors.usage_meter import Usage
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
@@ -53,7 +54,8 @@ def test_real_cluster_gets_the_whole_machine_until_its_cpu_use_is_known() -> Non
     assert not pool.has_capacity_for(make_job(2))
     wait_for_all_results(pool)
 
-    pool._cores_by_cluster["local"] = 0.9
+    (key,) = pool._usages
+    pool._usages[key] = Usage(0.9, 0)
     pool.submit_job(make_job(3, "local"))
     assert pool.has_capacity_for(make_job(4, "local"))
     wait_for_all_results(pool)
