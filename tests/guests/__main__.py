@@ -55,7 +55,7 @@ def describe_time_since(start: os.times_result) -> str:
 
 def main() -> int:
     arguments = parse_arguments()
-    job = arguments.command or f"python3 -m pytest /project/tests/guests/inside -k {shlex.quote(arguments.k)}"
+    job = arguments.command or f"cd /project/tests/guests/inside && python3 -m pytest -k {shlex.quote(arguments.k)}"
     cache = ImageCache(CACHE_FOLDER, arguments.mirror)
     summary = []
     has_failed = False

@@ -3,7 +3,7 @@ set -e
 [ $$ = 1 ] || { echo "this script changes system-wide settings, so it runs only as a guest's init" >&2; exit 1; }
 export PATH=/usr/sbin:/usr/bin
 
-mount -t proc proc /proc
+busybox mount -t proc proc /proc # From here on, this shell finds the applets of BusyBox by itself.
 mount -t sysfs sys /sys
 mount -t cgroup2 -o nsdelegate cgroup /sys/fs/cgroup
 mount -t devtmpfs dev /dev

@@ -24,7 +24,7 @@ def test_doctor():
     refusals = {check["what"]: check["says"] for check in checks if not check["works"]}
     expected = set() if platform.machine() == "x86_64" else {"local clock", "local hold"}
     assert set(refusals) == expected, refusals
-    assert all("x86-64" in reason for reason in refusals.values()), refusals
+    assert all("processor" in reason for reason in refusals.values()), refusals
 
 
 def test_small_run(tmp_path):
@@ -32,7 +32,7 @@ def test_small_run(tmp_path):
     schedule.write_text(json.dumps([{"fault": "power:n1", "at_seconds": 2, "duration_seconds": 0.5}]))
     result = run_splitbrain(
         *("run", f"--system={ADAPTERS}:GoStore", f"--schedule={schedule}", f"--out={tmp_path}", "--nodes=1"),
-        *("--workload=register", "--time=10", "--rate=20", "--concurrency=3", "--seed=1", "--skip-adapter-check"),
+        *("--time=10", "--rate=20", "--concurrency=3", "--seed=1", "--skip-adapter-check"),
     )
     assert result["outcome"] == Outcome.PASS
     phases = {json.loads(line)["phase"] for line in Path(result["run"], "faults.jsonl").read_text().splitlines()}

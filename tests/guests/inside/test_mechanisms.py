@@ -1,6 +1,7 @@
 """Uses each mechanism once, and observes its effect through the store itself."""
 
 import platform
+import re
 import signal
 import time
 from contextlib import contextmanager
@@ -16,6 +17,7 @@ from tests.guests.inside.store_cluster import open_store
 from tests.support.harness.local_clusters import NODES, eventually, make_fault
 
 HOUR_SECONDS = 3600
+KERNEL_VERSION = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
 
 needs_x86 = pytest.mark.skipif(platform.machine() != "x86_64", reason="clock faults and holds need x86-64")
 
@@ -80,13 +82,20 @@ def test_power_cut(go_store, command, survivor):
 
 
 @pytest.mark.parametrize(
-    "point, files_left", [("create draft", []), ("rename final", ["draft"]), ("unlink final", ["final"])]
+    "method, point, files_left",
+    [
+        ("kill before", "create draft", []),
+        ("kill before", "rename final", ["draft"]),
+        ("kill before", "unlink final", ["final"]),
+        ("kill after", "rename final", ["final"] if KERNEL_VERSION >= (5, 19) else ["draft"]),  # See docs/faults.md.
+    ],
+    ids=["create", "rename", "unlink", "after-rename"],
 )
-def test_crash_point(go_store, point, files_left):
+def test_crash_point(go_store, method, point, files_left):
     go_store.ask("unlink draft")
     go_store.ask("unlink final")
     pid = go_store.read_process_status()["Pid"]
-    fault = make_fault("crash", "kill", "n1", phase="serving", method="kill before", point=point)
+    fault = make_fault("crash", "kill", "n1", phase="serving", method=method, point=point)
     go_store.inject(fault)
 
     def has_crashed():
@@ -205,7 +214,7 @@ def test_hold(go_store):
     pid = go_store.read_process_status()["Pid"]
     with hold_requests(go_store):
         assert go_store.ask("write held 1") == "ok"
-    assert not is_traced(go_store)
+    eventually(lambda: not is_traced(go_store), "the tracer detaches")
     assert go_store.ask("read held") == "1"
     assert go_store.read_process_status()["Pid"] == pid
 
