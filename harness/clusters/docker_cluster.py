@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -50,13 +49,13 @@ from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.process.ledger import ProcessLedger, temp_folder_prefix
+from splitbrain.harness.process.seccomp_probe import find_seccomp_problem
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads
 
 ROUTER_MODULE = "splitbrain.harness.net.proxy.client_router"
-SECCOMP_PROBE = "from splitbrain.harness.process import seccomp; seccomp.intercept_syscalls({'connect': None})"
 HOST_CONNECTIONS_FILE = "host-connections.jsonl"
 MAX_NAMED_ENDPOINTS = 5
 
@@ -91,14 +90,13 @@ class DockerBackend(ClusterBackend):
         # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
         self._routes: ClientRoutes | None = None
-        self._no_routes_reason: str | None = None
+        self.no_disks_reason = self._no_routes_reason = find_seccomp_problem()
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the Docker network, and sets up fault injection on its bridge if the privileges allow that.
 
         Raises `ClusterError` if the network cannot be created on this machine.
         """
-        self._no_routes_reason = _find_seccomp_problem()
         if self._no_routes_reason and self.needs_client_routes:
             raise ClusterError(f"the clients cannot be led to the containers, since {self._no_routes_reason}")
         # Ctrl-C is deferred until each new Docker resource has been recorded, so that the clean-up can remove it.
@@ -267,13 +265,6 @@ class DockerBackend(ClusterBackend):
             self._ledger.delete_file()
 
 
-def _find_seccomp_problem() -> str | None:
-    """Tries it in a new process, since a seccomp filter cannot be removed."""
-    command = [sys.executable, "-P", "-c", SECCOMP_PROBE]
-    probe = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-    return f"seccomp is unavailable: {probe.stderr.strip().rpartition('] ')[2]}" if probe.returncode else None
-
-
 BackendFactory = Callable[[Engine, PreparedAdapter, Path, ReportQueue, Callable[[str], None]], DockerBackend]
 
 
@@ -313,7 +304,7 @@ def open_docker_cluster(
     except ClusterError:
         engine.close()
         raise
-    if any_fault_needs_fsync_interception(families):
+    if any_fault_needs_fsync_interception(families) and not backend.no_disks_reason:
         with (folder / "disks.log").open("ab") as daemon_log:
             backend.disks = DiskDaemonClient(daemon_log, reports.report_error)
     try:

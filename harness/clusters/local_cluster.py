@@ -29,6 +29,7 @@ from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.nodes.crashes.runtimes import rust
 from splitbrain.harness.process import setuid
 from splitbrain.harness.process.ledger import ProcessLedger, temp_folder_prefix
+from splitbrain.harness.process.seccomp_probe import find_seccomp_problem
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.files import is_traversable_by_all_users
 
@@ -52,6 +53,7 @@ class LocalBackend(ClusterBackend):
         self._on_error = reports.report_error
         self._print_message = print_message
         self._needs_sync_tracking = needs_sync_tracking
+        self.no_disks_reason = find_seccomp_problem() if needs_sync_tracking else None
         self._needs_delays = needs_delays
         self._nodes_may_drop_root = nodes_may_drop_root
         self._temporary_data_root: Path | None = None
@@ -82,7 +84,7 @@ class LocalBackend(ClusterBackend):
         """
         try:
             network = NamespaceNetwork(daemon_log, self._on_error)
-            if self._needs_delays and not self._needs_sync_tracking:
+            if self._needs_delays and not self._needs_sync_tracking and not find_seccomp_problem():
                 network.close_unless_it_can_delay()
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")

@@ -124,9 +124,12 @@ def _print_fault_checks(checks: Sequence[DoctorCheck]) -> None:
         table.add_row(fault_type, *(cells.get((fault_type, cluster), "") for cluster in clusters))
     print_plain()
     make_stdout_console().print(table)
+    types_by_reason: dict[tuple[str, str], list[str]] = {}
     for check in checks:
         if not check.works:
-            print_plain(f"{check.fault_type} on {check.cluster}: {check.message}")
+            types_by_reason.setdefault((check.cluster, check.message), []).append(check.fault_type)
+    for (cluster, reason), types in types_by_reason.items():
+        print_plain(f"{', '.join(types)} on {cluster}: {reason}")
     print_plain(f"{HOLD.name} applies only to stores that are written in Go")
 
 

@@ -17,12 +17,21 @@ from splitbrain.harness.containers.docker_engine import Engine
 from splitbrain.harness.containers.portable_python import copy_host_python_for_containers, portable_python_command
 from splitbrain.harness.disk.syscall_interceptor_client import SOCKET_FILE_NAME
 from splitbrain.harness.process import container_launcher, node_init_process, seccomp_launcher, setuid
-from splitbrain.harness.stacks import crash_tracer, exemptions, libdw, ptrace, symbolizer, traced_process, unwinder
+from splitbrain.harness.stacks import (
+    crash_tracer,
+    exemptions,
+    libdw,
+    patch_mailbox,
+    ptrace,
+    symbolizer,
+    traced_process,
+    unwinder,
+)
 
 PYTHON_MOUNT_POINT = "/.splitbrain"
 SOCKET_MOUNT_POINT = "/.splitbrain-disk"
 STACK_MOUNT_POINT = "/.splitbrain-stack"
-TRACER_MODULES = (crash_tracer, exemptions, libdw, ptrace, symbolizer, traced_process, unwinder)
+TRACER_MODULES = (crash_tracer, exemptions, libdw, patch_mailbox, ptrace, symbolizer, traced_process, unwinder)
 LAUNCHER_MODULES = (container_launcher, node_init_process, seccomp_launcher, setuid, *TRACER_MODULES)
 
 
