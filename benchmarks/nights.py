@@ -158,7 +158,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, nargs="+", default=[20, 500], help="in a night; default: %(default)s")
     parser.add_argument("--nights", type=int, default=30, help="for each store; default: %(default)s")
     parser.add_argument("--stores", type=int, default=12, help="default: %(default)s")
-    parser.add_argument("--seed", type=int, default=1000, help="of the first store; default: %(default)s")
+    parser.add_argument("--seed", type=int, default=2000, help="of the first store; default: %(default)s")
     arguments = parser.parse_args()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory()))

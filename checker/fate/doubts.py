@@ -27,7 +27,8 @@ class Doubt(NamedTuple):
     last_index: int | None  # the invocation of the node's last read of the key
 
 
-def find_doubts(history: History, model: Model) -> list[Doubt]:
+def find_doubts(history: History, model: Model, rates: dict[str | None, float]) -> list[Doubt]:
+    """Adds each node's rate of stale reads to `rates`, so that later calls need only the keys in doubt."""
     objects: Mapping[Hashable, Sequence[Op]] = (
         split_transactions(history)
         if type(model) in TRANSACTION_MODELS
@@ -46,5 +47,6 @@ def find_doubts(history: History, model: Model) -> list[Doubt]:
             stale_reads[node] += len(wrong.intersection(earlier))
             if count := sum(response.op.invoke_index in finals for response in streak):
                 streaks[Doubt(key, node, streak[0].op.invoke_index)] = count
-    rates = {node: (stale_reads[node] + 1) / (count + 2) for node, count in reads.items()}
+    for node, count in reads.items():
+        rates.setdefault(node, (stale_reads[node] + 1) / (count + 2))
     return [doubt for doubt, count in streaks.items() if rates[doubt.node] ** count > _MAX_CHANCE]

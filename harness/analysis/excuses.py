@@ -27,7 +27,8 @@ from splitbrain.harness.util.units import SECOND
 EXCUSE_GRACE_NS = 2 * SECOND
 WORD_ABOUT_TIME = re.compile(
     r"clock|skew|drift|systemtime|backward|expir|in the future|\b(time|timestamp|instant|ntp)\b(?![=.])"
-    r"|^(?=.*\blease\b).*(\blos[est]|renew|extend|keep.?alive|revoked|lapse|no longer|not found|timed? ?out)",
+    r"|^(?!.*\b(two|both|twice|still)\b)(?=.*\blease\b).*"
+    r"(\blos[est]|renew|extend|keep.?alive|revoked|lapse|no longer|not found|timed? ?out|valid|stale|deadline|ended)",
     re.IGNORECASE,
 )
 FAILS_FAST = "the store may exit by design (`fails_fast`)"

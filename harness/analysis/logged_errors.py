@@ -40,7 +40,10 @@ MAX_KEPT_ERRORS = 100
 # The maximum number of errors to read from one section of a node's log, in case the node floods its log.
 MAX_REPORTS_PER_SPAN = 1000
 # In the condition of an assertion, `timeout` is a variable.
-SOURCE_CODE = re.compile(r"`[^`']*'|\w+ ?([=!<>]=|[<>]|&&) ?\w+|(!|->|\b[a-z]+[._(])[a-z][\w.]*")
+SOURCE_CODE = re.compile(
+    r"(?<=Assertion )`[^`']*'|\w+ ?([=!<>]=|[<>]|&&) ?\w+"
+    r"|(?!socket\.|[\w.]*(Exception|Error)\b)(!|->|\b[a-z]+[._(])[a-z][\w.]*"
+)
 
 
 class LoggedError(msgspec.Struct, frozen=True):

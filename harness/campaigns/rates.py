@@ -16,6 +16,7 @@ from itertools import chain, repeat
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 from scipy.special import betaincinv
 
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, UsualRate
@@ -116,12 +117,15 @@ def _measure_first_rates(entry: KnownFailure, sample: Sample, needs: ConditionSe
         yield counts.make_rate()
     if MIN_SIGHTINGS_FOR_STRAYS <= counts.failed.total() <= MAX_RATE_FOR_STRAYS * counts.runs:
         faults = ConditionSet.of(find_typical_conditions(counts.failed)).faults
-        yield from sorted(map(counts.make_rate, faults), key=lambda rate: rate.failed)[:1]
+        for rate in sorted(map(counts.make_rate, faults), key=lambda rate: rate.failed)[:1]:
+            yield from _measure_again(entry, [sample], rate)
 
 
 def _measure_again(entry: KnownFailure, samples: Iterable[Sample], usual: UsualRate) -> Iterator[UsualRate]:
     for sample in _select_samples(entry, samples):
-        if sample.setup == usual.setup and (counts := _count_runs(entry, sample, usual.needs)).runs:
+        # Strays may come from whatever the search has avoided for another failure.
+        runs = [(run, count) for run, count in sample.runs if not (usual.apart_from and run.avoided)]
+        if sample.setup == usual.setup and (counts := _count_runs(entry, replace(sample, runs=runs), usual.needs)).runs:
             yield counts.make_rate(usual.apart_from)
 
 

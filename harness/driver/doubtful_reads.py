@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -18,30 +19,39 @@ MAX_ROUNDS = 100
 
 
 def repeat_doubtful_reads(loop: LoopState, reads: Sequence[Op]) -> None:
-    deadline_ns = loop.new_recovery_deadline()
+    if not loop.has_lasting_disagreement:  # That is no chance.
+        for workload in dict.fromkeys(op.workload for op in reads):
+            by_key = {key: op for op in reads if op.workload == workload for key in op.list_keys()}
+            _repeat_reads_of_workload(loop, workload, by_key)
+
+
+def _repeat_reads_of_workload(loop: LoopState, workload: str, reads: Mapping[Any, Op]) -> None:
+    rates: dict[str | None, float] = {}
+    doubts = _find_doubts(loop, workload, rates)
     tried: set[Doubt] = set()  # A doubt comes back unchanged if its node has not responded.
+    deadline_ns = loop.new_recovery_deadline()
     for _ in range(MAX_ROUNDS):
-        doubts = {doubt: read for doubt, read in _list_doubts(loop, reads) if doubt not in tried}
+        nodes = loop.nodes_expected_to_serve()
+        doubts = [each for each in doubts if each.key in reads and each.node in nodes and each not in tried]
         if not doubts or not loop.can_wait_until(deadline_ns):
             return
         tried.update(doubts)
-        send_reads(loop, list(doubts.values()), deadline_ns)
-        reads = [read.op for read in doubts.values()]
+        pending = [PendingFinalRead(_narrow(reads[key], str(key)), str(node)) for key, node, _ in doubts]
+        send_reads(loop, pending, deadline_ns)
+        doubts = _find_doubts(loop, workload, rates, {each.key for each in doubts})
 
 
-def _list_doubts(loop: LoopState, reads: Sequence[Op]) -> Iterator[tuple[Doubt, PendingFinalRead]]:
-    events = loop.recording.read_history() if reads else []
-    for workload in dict.fromkeys(op.workload for op in reads):
-        by_key = {key: op for op in reads if op.workload == workload for key in op.list_keys()}
-        try:
-            history = History.from_events(event for event in events if event.get("workload") == workload)
-            doubts = find_doubts(history, WORKLOADS[workload].judge())
-        except Exception:  # A malformed response must reach the analysis, which reports it.
-            logging.getLogger("splitbrain").exception("the final reads of %s could not be traced", workload)
-            continue
-        for doubt in doubts:
-            if doubt.key in by_key and doubt.node in loop.nodes_expected_to_serve():
-                yield doubt, PendingFinalRead(_narrow(by_key[doubt.key], doubt.key), doubt.node)
+def _find_doubts(
+    loop: LoopState, workload: str, rates: dict[str | None, float], keys: Collection[Hashable] = ()
+) -> list[Doubt]:
+    """Without `keys`, it traces all. A transaction's event does not name its keys."""
+    events = (event for event in loop.recording.read_history() if event.get("workload") == workload)
+    selected = (event for event in events if not keys or event["f"] == "txn" or event["key"] in keys)
+    try:
+        return find_doubts(History.from_events(selected), WORKLOADS[workload].judge(), rates)
+    except Exception:  # A malformed response must reach the analysis, which reports it.
+        logging.getLogger("splitbrain").exception("the final reads of %s could not be traced", workload)
+        return []
 
 
 def _narrow(read: Op, key: str) -> Op:

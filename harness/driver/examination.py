@@ -32,7 +32,7 @@ MAX_PAUSE_NS = SECOND
 HURRIED_SHARE = 0.1
 MIN_OLDER_READS_NS = SECOND  # The older keys get this time even if the recent ones never settle.
 # Tracing takes time, and a longer history has so many keys that stale reads make its final reads disagree.
-MAX_UNSUSPECTED_OPS = 20_000
+MAX_UNSUSPECTED_OPS = 10_000
 SHORT_WAIT_CAVEAT = (
     "an earlier run diverged, so this one waited only briefly, and may take a long lag for a divergence;"
     " `replay` waits in full"
@@ -125,19 +125,20 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
     # Results that include the store's revision go on changing while the last leases expire.
     lasting_ns = loop.log.recovery_timeout_ns * (HURRIED_SHARE if loop.log.is_hurried else 1 / 2)
     while reads and loop.can_wait_until(deadline_ns):
-        loop.convergence_results = {}
         frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
-        send_to_every_node(loop, reads, deadline_ns)
+        incomplete = _read_round(loop, reads, deadline_ns)
         if not loop.can_wait_until(deadline_ns):
             break
-        results = loop.convergence_results
+        results = loop.convergence_results or {}
         if not all(map(loop.frozen_reads.is_frozen, frozen)):
             # The nodes have begun to catch up, perhaps in the middle of this round.
             stable_for_ns = CONVERGED_AFTER_NS
         now_ns = loop.cluster.now()
-        if _note_results(results, seen, agreed):
+        if changed := _note_new_results(results, seen):
             stable_since_ns = now_ns
-        has_disagreement = not agreed.issuperset(results)
+        differing = {read for read, values in results.items() if len(values) > 1}
+        agreed = (agreed - changed) | (results.keys() - differing - incomplete)
+        has_disagreement = not differing <= agreed
         loop.has_lasting_disagreement = has_disagreement and now_ns - stable_since_ns >= lasting_ns
         if loop.has_lasting_disagreement and loop.log.is_hurried and all(_count_results(loop, op) > 1 for op in frozen):
             _report_short_wait(loop)
@@ -157,15 +158,20 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
         pause_ns = min(3 * pause_ns, MAX_PAUSE_NS)
 
 
-def _note_results(results: dict[ReadId, set[str]], seen: dict[ReadId, set[str]], agreed: set[ReadId]) -> bool:
-    """Returns whether one of them is new."""
+def _read_round(loop: LoopState, reads: list[Op], deadline_ns: int) -> set[ReadId]:
+    """Returns the reads that some node has served before, but not now."""
+    earlier, loop.served_final_reads, loop.convergence_results = loop.served_final_reads, set(), {}
+    send_to_every_node(loop, reads, deadline_ns)
+    incomplete = {read for read, _ in earlier - loop.served_final_reads}
+    loop.served_final_reads |= earlier
+    return incomplete
+
+
+def _note_new_results(results: dict[ReadId, set[str]], seen: dict[ReadId, set[str]]) -> set[ReadId]:
     changed = {read for read, values in results.items() if not values <= seen.get(read, set())}
-    agreed -= changed
     for read, values in results.items():
         seen.setdefault(read, set()).update(values)
-        if len(values) == 1:
-            agreed.add(read)
-    return bool(changed)
+    return changed
 
 
 def _report_short_wait(loop: LoopState) -> None:

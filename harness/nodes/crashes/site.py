@@ -28,7 +28,9 @@ HELPER = re.compile(
     r"|^(log\w?|output|new|wrap\w?|create|of|lambda|genexpr)$"
 )
 HELPER_CLASS = re.compile(r"(?i)(assert\w*|preconditions|invariants|ensure|verify|exception|logger|utils?)\W+\w+$")
-GO_PATH_ERROR = re.compile(r"\b(open|read|write|sync|l?stat|mkdir|remove|rename|truncate|close|seek)( \S*/\S*)+: ")
+GO_PATH_ERROR = re.compile(
+    r"\b(open|read|write|sync|l?stat|mkdir|remove|rename|truncate|close|seek)( [^\s/]*/\S*){1,2}: "
+)
 
 
 def find_site(stack: Sequence[Frame], *, is_overflow: bool = False, is_silent_abort: bool = False) -> str:
@@ -51,13 +53,13 @@ def find_site(stack: Sequence[Frame], *, is_overflow: bool = False, is_silent_ab
 
 
 def find_site_across_projects(stack: Sequence[Frame], projects: Sequence[str], *, is_overflow: bool) -> str:
-    """Names the first frame of each project, for runtimes that do not show which of them is the store."""
+    """Names the first frames of the two innermost projects, for runtimes that do not show which is the store."""
     site = find_site(stack, is_overflow=is_overflow)
     starts: dict[str, int] = {}
     for index, (frame, project) in enumerate(zip(stack, projects, strict=True)):
         if frame.origin is Origin.STORE and not is_overflow:
             starts.setdefault(project, index)
-    sites = filter(None, [site, *(find_site(stack[start:]) for start in list(starts.values())[1:])])
+    sites = filter(None, [site, *(find_site(stack[start:]) for start in list(starts.values())[1:2])])
     names = dict.fromkeys(name for each in sites for name in each.partition(" ")[2].split(" from "))
     return site and f"{site.partition(' ')[0]} {' from '.join(names)}"
 

@@ -166,7 +166,9 @@ def test_exit_of_redis_is_one_finding_with_its_earlier_signature(run, output):
     "output, is_excused",
     [
         ("panic: lease 7 has two owners\n", False),
+        ("panic: revoked lease 7 still has keys\n", False),
         ("panic: lost the leader lease\n", True),
+        ("panic: leader lease is stale\n", True),
         ("panic: lease 7 could not be renewed\n", True),
         ("renewed lease 7\napplying\n", False),
         ("thread 'main' panicked at src/lease.rs:1:2:\nno such entry\n", False),
@@ -174,7 +176,7 @@ def test_exit_of_redis_is_one_finding_with_its_earlier_signature(run, output):
         ("thread 'main' panicked at src/a.rs:1:2:\nunwrap on an `Err` value: SystemTimeError(1.2s)\n", True),
         ("F0101 10:00:00.1 7 hybrid.cc:9] Too big clock skew\n    @ 0x1 main\n", True),
     ],
-    ids=range(8),
+    ids=range(10),
 )
 def test_clock_explains_an_abort_only_by_its_own_message(run, output, is_excused):
     run.add_fault("clock", TARGET, 3, 5)

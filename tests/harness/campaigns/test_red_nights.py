@@ -31,8 +31,8 @@ KILL, PAUSE = ConditionSet(faults=("kill",)), ConditionSet(faults=("pause",))
 RECIPE = Path(__file__).parents[3] / "campaigns/ci/github.yml"
 
 
-def run_night(folder, findings, runs=40, *, avoiding=0, suspects=(), tolerate=None, **matrix):
-    """The first runs have the findings and suspects, and the last ones avoid kills."""
+def run_night(folder, findings, runs=40, *, avoiding=0, suspects=(), spared=0, tolerate=None, **matrix):
+    """The first runs have the findings and suspects, and the last ones avoid kills. Spared ones avoid pauses."""
     numbers = itertools.count()
 
     def run(plan, *arguments):
@@ -40,6 +40,7 @@ def run_night(folder, findings, runs=40, *, avoiding=0, suspects=(), tolerate=No
         own = findings[number : number + 1]
         record = fake.FakeRunner(lambda _: own)(plan, *arguments)
         present, avoided = (PAUSE, KILL) if number >= runs - avoiding else (KILL, ConditionSet())
+        avoided = PAUSE if number < spared else avoided
         sightings = (Sighting(Failure("stale-read/follower", present), *suspects[number : number + 1]),) * own.count(
             STALE
         )
@@ -252,3 +253,9 @@ def test_runs_leave_time_for_shrinking_and_comparisons(tmp_path, monkeypatch, ma
         monkeypatch.setattr(campaign_module, step, lambda report, _: report)
     campaign = Campaign("nightly", (Matrix(seeds="1..12", **matrix),), time="10000s")
     assert 6 <= fake.run_fake_campaign(tmp_path, fake.FakeRunner(), campaign).results.run_count < 12
+
+
+def test_end_of_avoiding_a_second_trigger_is_no_spread(tmp_path):
+    run_night(tmp_path, [STALE] * 20, 60, suspects=[KILL] * 20, spared=57)
+    mark(tmp_path)
+    assert run_night(tmp_path, [STALE] * 40, 60, suspects=[KILL, PAUSE] * 20).outcome == "pass"

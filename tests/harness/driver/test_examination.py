@@ -303,3 +303,14 @@ def test_loss_stays_a_loss_among_stale_reads(nodes):
     plan = replace(PLAN, nodes=nodes, workloads=("append",))
     for seed in seeds(25):
         assert "lost-update" in list_rules(run_store(miss_last_update(0.1, seed, STOP_SECONDS), plan=plan)), seed
+
+
+def test_round_without_the_lagging_node_is_no_agreement():
+    lag = lag_at_n1(until_seconds=12)
+
+    def respond(request, state, seconds):
+        if request.preferred_node == "n1" and 3.3 < seconds < 3.9:
+            return OperationAttempt("n1", error="refused", sent=False)
+        return lag(request, state, seconds) if request.key == "r0" else correct_response(request, state)
+
+    assert list_rules(run_store(respond)) == {"stale-read"}

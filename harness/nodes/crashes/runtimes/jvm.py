@@ -28,6 +28,7 @@ STANDARD = re.compile(
 )
 DEPENDENCY = re.compile(
     r"(org\.(rocksdb|agrona|lmdbjava|mapdb|xerial|jctools|eclipse|springframework)|io\.(grpc|vertx)|it\.unimi"
+    r"|picocli|akka|reactor|org\.apache\.(pekko|ratis|thrift)|com\.alipay|io\.(quarkus|micronaut|aeron)"
     r"|com\.(google|fasterxml|esotericsoftware|lmax|sleepycat))\."
 )
 PROJECT = re.compile(r"^(?:(?:org|com|net|dev|edu|io|de)\.(?:apache\.|github\.)?)?([a-z]\w*)\.")

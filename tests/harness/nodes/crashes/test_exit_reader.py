@@ -165,6 +165,8 @@ def test_assertion_in_a_system_library_is_one_finding_named_with_its_caller(tmp_
         ("WARN type assertion failed, using the default\nERROR cannot join: timed out\n", False, False),
         ("ERROR Health Check failed: connection refused\n", False, False),
         ("FATAL Check failed: rc == 0 Timeout while joining\n", False, False),
+        ("FATAL Check failed: java.net.SocketTimeoutException\n", False, False),
+        ("FATAL Check failed: `join` gave connection refused for 'n2'\n", False, False),
         ("FATAL Check failed: timeout > 0\n", False, True),
         ("FATAL Check failed: !peer.timedOut\n", False, True),
         ("FATAL failed assert(election_timeout)\n", False, True),
@@ -220,4 +222,4 @@ def test_site_that_may_only_be_a_caller_leaves_it_to_the_last_words(layout, firs
 def test_unknown_library_is_named_with_its_caller(heading, frame):
     functions = ["btree.Page.get", "btree.Tree.get", "kv.log.Log.load", "kv.Server.start", "cli.Command.run"]
     finding = judge_crash(heading + "".join(frame % each for each in functions), 1)
-    assert finding.part.endswith("/in Page.get from Log.load from Command.run")
+    assert finding.part.endswith("/in Page.get from Log.load")
