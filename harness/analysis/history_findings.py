@@ -13,10 +13,12 @@ from collections.abc import Hashable, Iterable, Iterator
 from msgspec.structs import asdict, replace
 
 from splitbrain.checker import History, Verdict, rules
-from splitbrain.checker.fate.classifier import Classifier
+from splitbrain.checker.fate.classifier import Case, Classifier
 from splitbrain.checker.fate.description import write_headline
 from splitbrain.checker.fate.record import RULE_BY_ANOMALY, Anomaly
+from splitbrain.checker.fate.trace import get_end
 from splitbrain.checker.fate.verdicts import classify_invalid_keys
+from splitbrain.checker.history import Op
 from splitbrain.checker.leases import anomalies as lease_anomalies
 from splitbrain.checker.ordered.anomalies import IGNORED_CONDITIONS
 from splitbrain.checker.verdict import SUPPORTING
@@ -37,7 +39,14 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, REMOVED_TWICE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.node_roles import DEPOSED_LEADER, NEW_LEADER, UNKNOWN_ROLE, UP_TO_DATE
+from splitbrain.harness.diagnosis.node_roles import (
+    DEPOSED_LEADER,
+    FOLLOWER,
+    LEADER,
+    NEW_LEADER,
+    UNKNOWN_ROLE,
+    UP_TO_DATE,
+)
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, mask_run_specific_values
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -279,6 +288,15 @@ def _is_stale_read(rule: str) -> bool:
     return get_anomaly_type(rule).canonical_name == rules.STALE
 
 
+def _has_follower_read_ahead(case: Case, wrong: Op, roles: NodeRoles) -> bool:
+    """A follower that reads locally can show an update before the leader has applied and acknowledged it."""
+    update = case.miss.update
+    if update is None or (case.miss.is_acknowledged and get_end(update) < wrong.invoked):
+        return False
+    witnesses = (op for op in case.miss.proof if op.f == "read" and op.node != wrong.node)
+    return any(roles.role_during(op.node or "", op.invoke_time or 0, op.return_time or 0) != LEADER for op in witnesses)
+
+
 def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRoles) -> Iterator[Finding]:
     """Yields findings for the responses that lack an update: of those that are alike, one a second."""
     crashes_ns = [at_ns for at_ns, _ in roles.crashes]
@@ -303,6 +321,8 @@ def _sample_missed_updates(base: Finding, classifier: Classifier, roles: NodeRol
                 continue
             finding = replace(of_case, node=op.node or "", at_ns=op.return_time)
             finding = _add_role(finding, op.invoke_time, op.return_index, roles)
+            if finding.role == LEADER and _has_follower_read_ahead(case, op, roles):
+                finding = replace(finding, role=FOLLOWER)  # Stale reads at followers explain it, if the run has any.
             if case.is_overtaken:
                 finding = _set_role(finding, UP_TO_DATE)
             if case.may_be_skipped:

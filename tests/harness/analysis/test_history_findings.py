@@ -312,3 +312,12 @@ def test_wrong_cas_before_any_fault_is_not_blamed_on_a_later_crash(rest: str, *,
     early_groups = {find_group_signature(signature, seconds) for signature in seconds if seconds[signature] == 3.5}
     assert early_groups
     assert "lost-update/after-crash" in seconds.keys() - early_groups
+
+
+@pytest.mark.parametrize("first, signature", [("r@2", "stale-read/follower"), ("r1@2", "stale-read/leader")])
+def test_follower_that_reads_locally_explains_why_the_leader_is_behind_it(first, signature):
+    log = create_empty_run_log(Plan(workloads=("append",), system="my_store.py", nodes=3, faults=()), ())
+    log.history = make_history(f"w1@1 {first} r1@2 w2@1 r12@2 r1@1 R12@1 R12@2", "append")
+    log.history[7]["type"] = "info"
+    log.elections, log.completed = [(-SECOND, "n1", 1)], True
+    assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature}
