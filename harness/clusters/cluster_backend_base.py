@@ -37,6 +37,7 @@ class ClusterBackend:
     no_network_reason: str | None = None
     disks: Disks | None = None
     no_disks_reason: str | None = None
+    no_routes_reason: str | None = None  # see `FaultContext`
     key_prefix = ""
     starter: ProcessStarter
     client_processes: ClientProcesses

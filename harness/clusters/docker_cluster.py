@@ -90,15 +90,15 @@ class DockerBackend(ClusterBackend):
         # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
         self._routes: ClientRoutes | None = None
-        self.no_disks_reason = self._no_routes_reason = find_seccomp_problem()
+        self.no_disks_reason = self.no_routes_reason = find_seccomp_problem()
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the Docker network, and sets up fault injection on its bridge if the privileges allow that.
 
         Raises `ClusterError` if the network cannot be created on this machine.
         """
-        if self._no_routes_reason and self.needs_client_routes:
-            raise ClusterError(f"the clients cannot be led to the containers, since {self._no_routes_reason}")
+        if self.no_routes_reason and self.needs_client_routes:
+            raise ClusterError(f"the clients cannot be led to the containers, since {self.no_routes_reason}")
         # Ctrl-C is deferred until each new Docker resource has been recorded, so that the clean-up can remove it.
         with defer_interrupts():
             self.bridge = create_network(self.engine, self.run_id)
@@ -199,7 +199,7 @@ class DockerBackend(ClusterBackend):
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:
         """Returns the arguments of `python -m` that start a client process."""
-        if self._no_routes_reason:
+        if self.no_routes_reason:
             return (client_module,)
         routes_file = self._temporary_folder / "routes.json"
         if self._routes is None:
@@ -212,7 +212,7 @@ class DockerBackend(ClusterBackend):
         return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE))
 
     def list_caveats(self) -> list[str]:
-        if reason := self._no_routes_reason:
+        if reason := self.no_routes_reason:
             return [f"not tested: network faults for clients, and whether they stay within the test, since {reason}"]
         endpoints = self._routes.read_host_connections() if self._routes else []
         if not endpoints:

@@ -292,6 +292,7 @@ class RealCluster:
             optional_partitions=partitions,
             no_network_reason=backend.no_network_reason,
             optional_disks=backend.disks,
+            no_routes_reason=backend.no_routes_reason,
             no_disks_reason=backend.no_disks_reason,
             admin=operator_calls.make_operator(self._possible_leaders or self.node_ids, capabilities),
             admin_by_role={

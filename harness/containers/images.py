@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import platform
 import re
 import secrets
+import subprocess
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -165,3 +167,18 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
     if step_output:
         message += f"; before that: {' / '.join(step_output[-2:])}"
     raise ClusterError(message)
+
+
+def build_image_with_buildkit(tag: str, dockerfile: Path) -> None:
+    """The SDK has only the legacy builder. Raises `ClusterError`."""
+    context = {} if "DOCKER_HOST" in os.environ else {"DOCKER_CONTEXT": "default"}  # as for the engine
+    environment = {**os.environ, **context, "DOCKER_BUILDKIT": "1"}
+    command = ["docker", "build", "--tag", tag, "--file", str(dockerfile), str(dockerfile.parent)]
+    problem = f"{dockerfile} needs BuildKit, through the command `docker` with its plugin buildx"
+    try:
+        subprocess.run(command, env=environment, capture_output=True, errors="replace", check=True)
+    except OSError as error:
+        raise ClusterError(f"{problem}: install them") from error
+    except subprocess.CalledProcessError as error:
+        output = " ".join(line.strip() for line in error.stderr.strip().splitlines()[-3:])
+        raise ClusterError(f"{problem}, which failed: {output}") from error

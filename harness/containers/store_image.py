@@ -23,6 +23,7 @@ from splitbrain.harness.containers.images import (
     Image,
     ProgressReporter,
     build_image,
+    build_image_with_buildkit,
     ensure_image_from_debian_packages,
     has_image,
     import_rootfs_as_image,
@@ -79,7 +80,12 @@ def _build_dockerfile_image(dockerfile: Path, report_progress: ProgressReporter,
         raise ClusterError(f"there is no {dockerfile}, which the adapter names as its `dockerfile`")
     report_progress(f"building the image of {dockerfile}")
     tag = f"{DOCKERFILE_REPOSITORY}:{hashlib.sha256(str(dockerfile).encode()).hexdigest()[:12]}"
-    build_image(engine, tag, path=str(dockerfile.parent), dockerfile=dockerfile.name)
+    try:
+        build_image(engine, tag, path=str(dockerfile.parent), dockerfile=dockerfile.name)
+    except ClusterError as error:
+        if "requires BuildKit" not in str(error):
+            raise
+        build_image_with_buildkit(tag, dockerfile)
     return Image(resolve_image_id(engine, tag), f"of {dockerfile}")
 
 

@@ -40,6 +40,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     # start the node. For example, `OTHER_BUILD` selects a second version of the store.
     get_program: Callable[[str, str], NodeProgram]
     tracer: Tracer
+    no_routes_reason: str | None = None  # why clients lack addresses of their own
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
     # This function returns when the newest successful update was sent, as a `time.monotonic()` value. Updates that

@@ -96,8 +96,8 @@ def _list_address_pairs(ctx: FaultContext, named_senders: Sequence[str], servers
 
 def _unsupported_reason(ctx: FaultContext) -> str | None:
     """Raises `HostError` if the kernel cannot divert packets."""
-    if ctx.optional_partitions is None:
-        return ctx.no_network_reason
+    if ctx.optional_partitions is None or ctx.no_routes_reason:
+        return ctx.no_network_reason or ctx.no_routes_reason
     network = ctx.partitions.network
     if not isinstance(network, LossyNetwork):
         return f"single requests cannot be intercepted here ({network.mechanism})"

@@ -168,3 +168,9 @@ def test_shipped_adapters_are_not_checked(checks: FakeChecks, name: str) -> None
     shipped = msgspec.structs.replace(checks.prepare(), name=name)
     assert result_cache.check_adapter_unless_cached(shipped, lambda **_: None, print, 3) is None
     assert checks.count == 0
+
+
+def test_cached_command_is_private(checks):
+    checks.count_after_run()
+    files = list((result_cache.cache_folder() / "trials").iterdir())
+    assert {path.stat().st_mode & 0o077 for path in (*files, files[0].parent)} == {0}

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import platform
 import shutil
+import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +15,7 @@ import pytest
 from docker.errors import ImageNotFound
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.containers.images import run_in_image
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.containers.store_image import (
@@ -133,3 +136,15 @@ def test_package_image_is_built_once_and_can_be_the_base_of_a_dockerfile(engine:
     with pytest.raises(ClusterError, match=rf"{DOCKERFILE_REPOSITORY}:\w+ could not be built: .*127; before that: \S"):
         ensure_store_image(ImageRequest(dockerfile=str(dockerfile)), messages.append, engine)
     engine.images.remove(built_image.id, force=True)
+
+
+@pytest.mark.docker
+def test_dockerfile_may_need_buildkit(tmp_path):
+    (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY --chmod=755 Dockerfile /\n")
+    request = ImageRequest(dockerfile=str(tmp_path / "Dockerfile"))
+    with closing(connect_to_engine()) as engine:
+        if subprocess.run("docker buildx version", shell=True, capture_output=True, check=False).returncode:  # noqa: S602
+            with pytest.raises(ClusterError, match="its plugin buildx"):
+                ensure_store_image(request, print, engine)
+        else:
+            assert engine.api.remove_image(ensure_store_image(request, print, engine).id, force=True)

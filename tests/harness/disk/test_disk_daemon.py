@@ -296,3 +296,10 @@ def test_torn_append_and_truncation_are_reported_once(node, torn_bytes, rest):
     assert log.read_bytes() == b"sync" + rest
     assert node.disks.take_activity("n1") == FileActivity({"truncate log"}, was_torn=bool(rest))
     assert node.disks.take_activity("n1") == FileActivity()
+
+
+@pytest.mark.skipif(os.geteuid() == 0, reason="root may read any process's memory")
+def test_refused_access_is_not_taken_for_a_dead_process(node):
+    node.start_script("import ctypes; ctypes.CDLL(None).prctl(4, 0); open('log', 'w')")  # PR_SET_DUMPABLE
+    wait_until((node.data_folder / "log").exists)
+    assert "cannot be read from its memory" in node.disks.collect_observations().refused_access

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import time
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.executors import local_process_pool
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
-from splitbrain.harness.campaigns.executors.usage_meter import Usage
+from splitbrain.harness.campaigns.executors.usage_meter import Usage, UsageMeter
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
@@ -20,6 +23,7 @@ from splitbrain.harness.campaigns.jobs import (
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError
+from tests.support.harness.real_time_polling import wait_until
 
 
 def make_job(number: int, cluster: str = "sim") -> Job:
@@ -137,3 +141,41 @@ def test_full_disk_is_raised_after_the_results_that_arrive_in_the_same_poll() ->
     with pytest.raises(ResultsWriteError, match="the disk is full"):
         pool.poll_results()
     assert not pool.count_active_jobs()
+
+
+def test_pool_respects_the_affinity(monkeypatch):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})
+    pool = LocalProcessPool(job_runner=make_job_result)
+    pool.submit_job(make_job(1))
+    assert not pool.has_capacity_for(make_job(2))
+    wait_for_all_results(pool)
+
+
+@pytest.mark.parametrize("limit_bytes, has_room", [(2**28, False), (2**36, True)])
+def test_each_store_is_measured_and_must_fit_into_the_memory(tmp_path, monkeypatch, limit_bytes, has_room):
+    def run_job(job):
+        _memory = b"x" * 2**27
+        (tmp_path / "allocated").touch()
+        wait_until((tmp_path / "measured").exists)
+        return make_job_result(job)
+
+    monkeypatch.setattr(local_process_pool, "measure_memory_limit_bytes", lambda: limit_bytes)
+    pool, job = LocalProcessPool(cores=64, job_runner=run_job), make_job(1, "local")
+    pool.submit_job(job)
+    wait_until((tmp_path / "allocated").exists)
+    pool.poll_results()
+    (tmp_path / "measured").touch()
+    wait_for_all_results(pool)
+    pool.submit_job(job)
+    assert pool.has_capacity_for(job) == has_room
+    assert not pool.has_capacity_for(replace(job, plan=replace(job.plan, system="etcd")))
+    wait_for_all_results(pool)
+
+
+def test_containers_count_across_their_restarts(tmp_path):
+    samples = [("n1", 1, 10), ("n2", 5, 7), ("n1", 3, 30), ("n1", 2, 20)]
+    lines = ({"kind": "resources", "node": node, "cpu_seconds": cpu, "rss_bytes": rss} for node, cpu, rss in samples)
+    (tmp_path / "cluster.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+    meter = UsageMeter(os.getpid())
+    meter.add_containers(tmp_path)
+    assert (meter.cpu_seconds, meter.memory_bytes) == (10, 37)
