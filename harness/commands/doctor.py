@@ -29,21 +29,25 @@ from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES
+from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_type import NOT_SIMULATED
 from splitbrain.harness.faults.process.hold import HOLD
+from splitbrain.harness.faults.storage.disk import DISK
+from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.nodes.cluster_node import PRIMARY_BUILD
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.stacks.stack_file import DEMANGLER
+from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
 
 HELP = """Show which clusters and faults work on this machine.
 
-The command starts three nodes on each type of cluster, tries every type of fault on them, and removes everything again.
-It gives the reason for anything that does not work.
+The command starts three nodes on each type of cluster, probes what each fault needs, and removes everything again.
+It gives the reason and the remedy for anything that does not work.
 
 Exit status: 0 if `splitbrain run` works here without options, otherwise 4.
 
@@ -160,8 +164,27 @@ def _make_fault_check(cluster_type: str, fault_type: str, unsupported_reason: st
 def _find_unsupported_reason(cluster: RealCluster, fault_type: str) -> str | None:
     if fault_type == HOLD.name:  # The built-in store is not written in Go, but shows whether nodes can be traced.
         return cluster.tracer.untraceable_reason(cluster.nodes["n1"].runtime.process_ids())
-    unsupported = cluster.check_fault_support(fault_type)
-    return unsupported.reason if unsupported else None
+    if unsupported := cluster.check_fault_support(fault_type):
+        return unsupported.reason
+    try:
+        cluster.prepare_faults([fault_type])
+    except ClusterError as error:
+        return str(error)
+    return None
+
+
+def _try_power_cut(cluster: RealCluster) -> str | None:
+    """Returns why an unsynced file survives it, or None. The node stays down."""
+    node, disks = cluster.nodes["n3"], cluster.context.disks
+    unsynced = node.folder / "data/unsynced"
+    try:
+        disks.prepare_power_cut(node.name)
+        node.retire()
+        unsynced.write_bytes(b"x")
+        disks.cut_power(node.name, 0)
+    except (HostError, OSError) as error:
+        return f"a power cut has failed: {error}"
+    return "a power cut has kept unsynced data" if unsynced.exists() and unsynced.read_bytes() else None
 
 
 def _check_crash_stacks(cluster_type: str, cluster: RealCluster) -> DoctorCheck:
@@ -196,8 +219,10 @@ def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter)
                 families=SCHEDULABLE_TYPES,
             )
             yield DoctorCheck(f"{cluster_type} cluster", works=True, message="three nodes responded")
-            for fault_type in SCHEDULABLE_TYPES:
-                yield _make_fault_check(cluster_type, fault_type, _find_unsupported_reason(cluster, fault_type))
+            reasons = {name: _find_unsupported_reason(cluster, name) for name in SCHEDULABLE_TYPES}
+            if not reasons[POWER.name] and (reason := _try_power_cut(cluster)):
+                reasons.update(dict.fromkeys((POWER.name, DISK.name, CRASH.name), reason))  # All of them cut the power.
+            yield from (_make_fault_check(cluster_type, name, reason) for name, reason in reasons.items())
             yield _check_crash_stacks(cluster_type, cluster)
         except ClusterError as error:
             yield DoctorCheck(f"{cluster_type} cluster", works=False, message=str(error))

@@ -29,6 +29,7 @@ NO_PATCHES = "this kernel lets no process patch another's code: boot it with pro
 
 def write_as_tracer(pid: int, address: int, content: bytes) -> None:
     """Raises `ProcessLookupError` or `FileNotFoundError` if the process has ended, and otherwise `OSError`."""
+    error_number = 0
     for _ in range(MAX_ATTEMPTS):
         tracer = _find_tracer(pid)
         error_number = (

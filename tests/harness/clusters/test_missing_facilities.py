@@ -8,6 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.commands import doctor
+from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
+from splitbrain.harness.util.progress import SilentProgress
+
 STAND_IN = Path(__file__).parents[2] / "support/harness/lesser_machine"
 BELOW_LISTENER = """
 import subprocess, sys
@@ -50,3 +54,11 @@ def test_doctor_names_the_remedy_for_each_lost_fault():
     assert all("networkingMode=nat" in lost[f"local {name}"] for name in ("power", "disk", "stall", "crash"))
     assert all("CONFIG_NFT_FWD_NETDEV" in lost[f"local {name}"] for name in ("delay", "packets", "request"))
     assert "docker cluster" in lost or "networkingMode=nat" in lost["docker request"]
+
+
+@pytest.mark.parametrize("is_effective", [True, False])
+def test_doctor_really_cuts_the_power(monkeypatch, is_effective):
+    if not is_effective:
+        monkeypatch.setattr(DiskDaemonClient, "cut_power", lambda *_: {})
+    works = {each.fault_type: each.works for each in doctor._check_cluster_and_its_faults("local", SilentProgress())}
+    assert (works["stall"], works["power"]) == (True, is_effective)
