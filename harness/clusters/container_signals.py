@@ -6,6 +6,7 @@ import os
 import signal
 from pathlib import Path
 
+from splitbrain.harness.process.pidfd import open_pidfd, signal_pidfd
 from splitbrain.harness.util.errors import HostError
 
 
@@ -22,9 +23,8 @@ class ContainerProcess:
         Raises `HostError` if the process has exited, is not visible in this PID namespace, or is not in the container.
         """
         try:
-            self._pidfd = os.pidfd_open(pid)
-        except (OSError, AttributeError) as error:
-            # AttributeError means that this Python was built without `os.pidfd_open`.
+            self._pidfd = open_pidfd(pid)
+        except OSError as error:
             raise HostError(f"process {pid} cannot be reached from here: {error}") from error
         self.pid = pid
         if not _is_in_container(pid, container_id):
@@ -34,7 +34,7 @@ class ContainerProcess:
     def send_signal(self, number: signal.Signals) -> None:
         """Sends a signal unless the process has exited. Raises `HostError` if the kernel refuses."""
         try:
-            signal.pidfd_send_signal(self._pidfd, number)
+            signal_pidfd(self._pidfd, number)
         except ProcessLookupError:
             return
         except OSError as error:

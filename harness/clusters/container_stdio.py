@@ -22,6 +22,8 @@ def attach_to_container(engine: Engine, container_id: str, *, stdin: bool = Fals
     os.set_blocking(fd, True)
     # The Docker SDK returns a file object on top of a dedicated socket. Closing only the file would leak the socket.
     underlying_socket = getattr(socket_file, "_sock", None)
+    # Since Python 3.13, a response prints a traceback if it is collected after its file was closed.
+    getattr(socket_file, "_response", socket_file).close()
     socket_file.close()
     if underlying_socket is not None:
         underlying_socket.close()

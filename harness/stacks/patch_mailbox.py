@@ -5,6 +5,7 @@ each request, and reaches a tracer whatever that waits for.
 """
 
 import _signal as signal  # type: ignore[import-not-found]
+import ctypes
 import errno
 import os
 import struct
@@ -12,6 +13,7 @@ import struct
 from splitbrain.harness.stacks import ptrace
 
 MAILBOX_NAME = "splitbrain-patches"
+MFD_CLOEXEC = 1
 DOORBELL = signal.SIGURG  # A process without a handler ignores it.
 PENDING = b"\xff"  # The first byte of a request. The tracer replaces it by an errno, or by 0.
 REQUEST = struct.Struct(
@@ -21,7 +23,7 @@ REQUEST = struct.Struct(
 
 def open_mailbox() -> None:
     """Call it in the main thread, which must be the tracing one."""
-    fd = os.memfd_create(MAILBOX_NAME)
+    fd = ctypes.CDLL(None).memfd_create(MAILBOX_NAME.encode(), MFD_CLOEXEC)  # conda's Python lacks `os.memfd_create`.
     signal.signal(DOORBELL, lambda *_: _serve_request(fd))
 
 

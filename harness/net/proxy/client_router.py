@@ -11,7 +11,6 @@ even if the client uses a C library or starts another program, and it needs no p
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 import re
@@ -29,12 +28,10 @@ import msgspec
 from splitbrain.harness.net.client_routes import ClientRoutes, Endpoint
 from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT, ConnectCall, ConnectListener
 from splitbrain.harness.net.proxy.launcher import MAX_STATUS_BYTES, fork_with_intercepted_connects
+from splitbrain.harness.process.pidfd import copy_descriptor, open_pidfd
 
-SYS_pidfd_getfd = 438  # This system call has the same number on all architectures.
 STDIN_FILENO = 0
 STDOUT_FILENO = 1
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def duplicate_intercepted_socket(connect: ConnectCall) -> socket.socket:
@@ -45,14 +42,11 @@ def duplicate_intercepted_socket(connect: ConnectCall) -> socket.socket:
     thread_status = Path(f"/proc/{connect.call.thread_id}/status").read_text(encoding="utf-8")
     pid_match = re.search(r"^Tgid:\s*(\d+)", thread_status, re.MULTILINE)
     assert pid_match is not None, "the status of every thread has a Tgid line"
-    pidfd = os.pidfd_open(int(pid_match[1]))
+    pidfd = open_pidfd(int(pid_match[1]))
     try:
-        fd = _libc.syscall(*map(ctypes.c_long, (SYS_pidfd_getfd, pidfd, connect.call.arguments[0], 0)))
+        return socket.socket(fileno=copy_descriptor(pidfd, connect.call.arguments[0]))
     finally:
         os.close(pidfd)
-    if fd < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return socket.socket(fileno=fd)
 
 
 def _format_for_socket(caller_socket: socket.socket, ipv4_address: str) -> str:

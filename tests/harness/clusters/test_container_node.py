@@ -235,7 +235,7 @@ def test_signals_go_through_docker_if_the_pid_is_not_the_containers(
 ) -> None:
     """An engine in another PID namespace reports pids that can belong to unrelated processes on this host."""
     if not has_pidfd:
-        monkeypatch.delattr("os.pidfd_open")
+        monkeypatch.setattr("splitbrain.harness.process.pidfd.SYS_PIDFD_OPEN", -1)
     node = ContainerUnderTest(tmp_path, ScriptedEngine(unrelated_process.pid))
     container = node.container
     container.start()

@@ -202,13 +202,17 @@ for invalid_pointer in (8, -8):
 os.write(early_fd, DURABLE)
 write_and_then(create_file("fsync"), DURABLE, os.fsync)
 write_and_then(create_file("fdatasync"), DURABLE, os.fdatasync)
-os.pwritev(create_file("pwritev2"), [DURABLE[:4], DURABLE[4:]], 0, os.RWF_DSYNC)
-os.pwritev(create_file("pwritev2-sync"), [DURABLE], 0, os.RWF_SYNC)
-os.pwritev(create_file("appended", os.O_APPEND), [DURABLE], 0, os.RWF_DSYNC)
+RWF_DSYNC, RWF_SYNC = 2, 4
+def pwritev2(fd, parts, flags):  # conda's Python lacks it.
+    vectors = (ctypes.c_char_p * 4)(*(field for part in parts for field in (part, len(part))))
+    assert ctypes.CDLL(None).pwritev2(fd, vectors, len(parts), ctypes.c_long(0), flags) > 0
+pwritev2(create_file("pwritev2"), [DURABLE[:4], DURABLE[4:]], RWF_DSYNC)
+pwritev2(create_file("pwritev2-sync"), [DURABLE], RWF_SYNC)
+pwritev2(create_file("appended", os.O_APPEND), [DURABLE], RWF_DSYNC)
 os.write(create_file("o-dsync", os.O_DSYNC), DURABLE)
 os.write(os.open("o-sync", os.O_RDWR | os.O_CREAT | os.O_SYNC, dir_fd=os.open(".", os.O_RDONLY)), DURABLE)
 os.write(create_file(os.path.abspath("absolute"), os.O_DSYNC), DURABLE)
-submit_aio_request(create_file("aio-write"), IOCB_CMD_PWRITE, DURABLE, os.RWF_DSYNC)
+submit_aio_request(create_file("aio-write"), IOCB_CMD_PWRITE, DURABLE, RWF_DSYNC)
 write_and_then(create_file("aio-sync"), DURABLE, lambda fd: submit_aio_request(fd, IOCB_CMD_FDSYNC))
 write_after_openat2()
 write_and_then(create_file("fork"), DURABLE, fsync_in_child_process)

@@ -5,6 +5,7 @@ A call is a method of `FileCalls` with its arguments. Offsets and lengths are co
 
 from __future__ import annotations
 
+import ctypes
 import json
 import mmap
 import os
@@ -13,6 +14,7 @@ from pathlib import Path
 
 CELL_BYTES = 1024
 XATTR = "user.version"
+RWF_DSYNC = 2
 
 
 class FileCalls:
@@ -39,7 +41,8 @@ class FileCalls:
             case "pwrite":
                 os.pwrite(fd, data, offset)
             case "RWF_DSYNC":
-                os.pwritev(fd, [data], offset, os.RWF_DSYNC)
+                vector = (ctypes.c_char_p * 2)(data, len(data))  # conda's Python lacks pwritev2.
+                assert ctypes.CDLL(None).pwritev2(fd, vector, 1, ctypes.c_long(offset), RWF_DSYNC) == len(data)
             case "writev":
                 os.writev(fd, [data[:1], data[1:]])
             case "dup":
