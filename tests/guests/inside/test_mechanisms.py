@@ -108,6 +108,12 @@ def test_crash_point(go_store, method, point, files_left):
     assert go_store.read_process_status()["Pid"] != pid
     assert [name for name in ("draft", "final") if go_store.ask(f"unlink {name}") == "ok"] == files_left
 
+    # The interrupted call must not make the disk daemon lose track of what is synced.
+    power_cut = make_fault("power", "power", "n1", survives=0)
+    go_store.inject(power_cut)
+    go_store.write_until(power_cut, FaultPhase.TOOK_EFFECT)
+    go_store.heal_and_await_recovery(power_cut)
+
 
 def test_disk_error(go_store):
     assert go_store.ask("write log old") == "ok"
