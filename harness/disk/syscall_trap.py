@@ -122,7 +122,8 @@ class CrashTrap:
 
 
 def _is_thread_stopped_or_gone(thread_id: int) -> bool:
+    """A stopped thread has the state `t` if it is traced, as native nodes are for their crash stacks."""
     try:
-        return Path(f"/proc/{thread_id}/stat").read_bytes().rpartition(b") ")[2].startswith(b"T")
+        return Path(f"/proc/{thread_id}/stat").read_bytes().rpartition(b") ")[2].startswith((b"T", b"t"))
     except (FileNotFoundError, ProcessLookupError):
         return True

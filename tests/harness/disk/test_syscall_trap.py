@@ -1,5 +1,6 @@
 """Tests crash traps on the file system calls of a real process."""
 
+import os
 import subprocess
 import sys
 
@@ -8,6 +9,7 @@ import pytest
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec
 from splitbrain.harness.disk.path_patterns import replace_path_counters_with_wildcards
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
+from splitbrain.harness.stacks import ptrace
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 
 SAVE_SNAPSHOT_SCRIPT = """
@@ -95,6 +97,15 @@ def test_trap_in_mode_after_stops_the_process_right_after_the_call(writer):
     writer.start(TrapSpec(TrapMode.AFTER, only=RENAME_POINT))
     wait_until(writer.is_stopped)
     assert (writer.list_snapshot_files(), writer.read_output()) == (["0007.snap"], "")
+
+
+def test_traced_process_counts_as_stopped_after_the_call(writer):
+    writer.start(TrapSpec(TrapMode.AFTER, only=RENAME_POINT))
+    wait_until(writer.is_stopped)
+    pid = writer.process.pid
+    ptrace.send_request(ptrace.SEIZE, pid)
+    os.waitpid(pid, 0)
+    assert writer.disks.trap_state("n1").has_stopped
 
 
 def test_plain_writes_are_crash_points_if_they_are_intercepted(writer):
