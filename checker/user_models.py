@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 import sys
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import module_from_spec
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -79,7 +81,8 @@ def load_user_module(file: Path) -> ModuleType:
     Like a script, the file can import the other files in its directory.
     """
     file = file.resolve()
-    module = ModuleType(f"own_{file.stem}")
+    name = f"own_{file.stem}"
+    module = module_from_spec(ModuleSpec(name, SourceFileLoader(name, str(file))))  # Tracebacks need a loader.
     module.__file__ = str(file)
     # The dataclass decorator looks the module up in `sys.modules`, so it must be registered there.
     sys.modules[module.__name__] = module

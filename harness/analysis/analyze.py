@@ -26,7 +26,7 @@ import msgspec
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
-from splitbrain.harness.analysis.caveats import list_caveats
+from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import (
     find_corrupted_nodes,
@@ -150,7 +150,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         findings = _collect_findings(log, raft, criteria, verdicts)
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
-    caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list(log.caveats)
+    caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
     failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
     excused = _list_excused_crashes([*log.excused_crashes, *logs.excused], findings)
     symptoms: list[Finding] = []

@@ -26,9 +26,12 @@ from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
 
+def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
+    return [*log.caveats, *_describe_clock_steps(log)]
+
+
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
-    caveats = [*log.caveats, *_describe_unread_roles(log), *_describe_missing_faults(log)]
-    caveats += _describe_clock_steps(log)
+    caveats = [*list_caveats_for_any_outcome(log), *_describe_unread_roles(log), *_describe_missing_faults(log)]
     caveats += _describe_unfinished_moves(log)
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)

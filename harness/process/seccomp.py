@@ -246,7 +246,7 @@ class SeccompListener:
         memory_fd = self._access.open_memory(call.thread_id, flags)
         try:
             if not self.is_call_pending(call):
-                raise ProcessLookupError
+                raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
             yield memory_fd
         finally:
             os.close(memory_fd)

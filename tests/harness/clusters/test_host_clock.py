@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from splitbrain.harness.analysis.caveats import list_caveats
 from splitbrain.harness.analysis.run_log import ClockStep
 from splitbrain.harness.clusters import host_clock
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
@@ -36,4 +35,4 @@ def test_step_counts_as_a_clock_fault(tmp_path, seconds, output, is_excused):
     run.exit_node("n1", seconds, output, crashed=True)
     assert bool(run.analyze_findings()) != is_excused
     assert measure_seconds_since_clock_fault(run.log, (), 6 * SECOND) == 2
-    assert "stepped by -3.00 s at 4.0 s" in str(list_caveats(run.log, {}))
+    assert "stepped by -3.00 s at 4.0 s" in str(run.analysis.caveats)

@@ -15,6 +15,8 @@ import pytest
 
 from splitbrain.harness.disk.disk_fault_interface import FileActivity, SyncFault
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
+from splitbrain.harness.disk.syscall_interceptor_daemon import HARMLESS_ERRNOS
+from splitbrain.harness.process.seccomp import SeccompListener, SystemCall
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 from tests.support.sampling import tiered_params
 
@@ -307,3 +309,11 @@ def test_refused_access_is_not_taken_for_a_dead_process(node):
     node.start_script("import ctypes; ctypes.CDLL(None).prctl(4, 0); open('log', 'w')")  # PR_SET_DUMPABLE
     wait_until((node.data_folder / "log").exists)
     assert "cannot be read from its memory" in node.disks.collect_observations().refused_access
+
+
+def test_interrupted_call_is_harmless_to_later_power_cuts(monkeypatch):
+    monkeypatch.setattr(SeccompListener, "is_call_pending", lambda *_: False)
+    call = SystemCall(0, os.getpid(), "renameat", ())
+    with pytest.raises(ProcessLookupError) as raised, SeccompListener(0).open_caller_memory(call):
+        pass
+    assert raised.value.errno in HARMLESS_ERRNOS
