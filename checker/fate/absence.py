@@ -8,7 +8,7 @@ lags behind one log cannot do.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -21,6 +21,8 @@ from .trace import Miss, Response, Trace, get_end
 
 _MIN_READS_AFTER_FLICKER = 10
 """If an update came and went in the final reads of a node, this many in a row must lack it to show a loss."""
+_MAX_BLINK_NS = 250_000_000
+"""A node hardly restarts and replays its log within this time."""
 
 
 class Sequel(Enum):
@@ -171,6 +173,19 @@ class Absence:
                 return False
         slower = self.survey.slower_responses.get(wrong)
         return slower is not None and self.trace.is_direct_sighting(slower, self.miss)
+
+    def has_blink(self) -> bool:
+        """Checks for a single wrong response of a node that had just shown the update, and soon was right again."""
+        wrong = self.wrong[-1]
+        responses = self.survey.responses_by_node[self.key][wrong.op.node]
+        index = bisect_left(responses, wrong.op.invoked, key=lambda response: response.op.invoked)
+        if wrong.op.node is None or wrong in self.miss.disputed or not 0 < index < len(responses) - 1:
+            return False
+        before, after = responses[index - 1], responses[index + 1]
+        start_ns, end_ns = before.op.return_time, after.op.invoke_time
+        is_brief = start_ns is not None and end_ns is not None and end_ns - start_ns < _MAX_BLINK_NS
+        has_gone_back = get_end(before.op) < wrong.op.invoked and self.trace.is_sighting(before, self.miss)
+        return is_brief and has_gone_back and after not in self.survey.wrong_responses
 
     def has_survivor(self) -> bool:
         """Checks for an update that followed the missed one, and that a rollback would have taken with it."""

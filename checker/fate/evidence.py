@@ -18,6 +18,8 @@ _LAG_FACTOR = 2
 """An absence may be mere lag until it has lasted this many times as long as the longest lag."""
 _MIN_ROLLBACK_READS = 4
 """If overwrites end every absence, this many reads must have missed updates, with none seen again, to show a loss."""
+_MIN_BLINKS = 3
+"""So many show that single reads are stale at random, and so sometimes twice in a row."""
 _MIN_UPDATES_BEHIND = 10
 """A node that lacks this many updates in a row has fallen behind. It may just as well have skipped fewer."""
 
@@ -72,6 +74,7 @@ class EvidenceCollector:
         self._lagging_nodes = {node for each in lags for node in each.nodes}
         self._lag_limit = _LAG_FACTOR * max((each.duration for each in lags), default=0)
         self._do_keys_lag_apart = any(each.has_caught_up(last) for each in late for last in each.overtaken_repeats[-1:])
+        self._do_keys_lag_apart |= len({each.wrong[-1] for each in absences if each.has_blink()}) >= _MIN_BLINKS
         self._persistent = set(filter(self._is_persistent, unseen))
         self._behind = set(filter(_is_behind, unseen))
         lasting = [each for each in unseen if each.forks or each.is_final or each in self._persistent]

@@ -314,3 +314,8 @@ def test_round_without_the_lagging_node_is_no_agreement():
         return lag(request, state, seconds) if request.key == "r0" else correct_response(request, state)
 
     assert list_rules(run_store(respond)) == {"stale-read"}
+
+
+def test_two_stale_reads_in_a_row_are_no_skip_where_single_reads_go_back():
+    plan = replace(PLAN, nodes=1, seed=0, rate=100.0, workloads=("register",))
+    assert list_rules(run_store(miss_last_update(0.1, 0), stops=False, plan=plan)) == {"stale-read"}
