@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Hashable, Mapping
 from pathlib import Path
 from typing import Any
@@ -165,10 +166,10 @@ def _resolve_output_path(target: Path, source: str | Path) -> Path:
         raise HistoryError(f"the target {target} is the history itself: choose another file")
     if target.exists() and not target.is_file():
         raise HistoryError(f"the target {target} is not a regular file: choose a new name, or a file to replace")
-    try:
-        return target.resolve()
-    except RuntimeError:  # Python 3.11 raises this for a symlink loop.
-        raise HistoryError(f"the target {target} is a symlink loop") from None
+    resolved = Path(os.path.realpath(target))
+    if resolved.is_symlink():
+        raise HistoryError(f"the target {target} is a symlink loop")
+    return resolved
 
 
 def list_writable_formats() -> list[str]:

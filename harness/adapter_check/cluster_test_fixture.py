@@ -337,7 +337,7 @@ class CheckFixture:
     def network(self) -> LossyNetwork | None:
         """The cluster's network, or None if this kind of cluster cannot drop single packets."""
         network = self.cluster.backend.network
-        return network if isinstance(network, LossyNetwork) else None
+        return network if isinstance(network, LossyNetwork) and not self.cluster.backend.no_routes_reason else None
 
     def response_links(self, home: str) -> list[AddressPair]:
         """Returns the (source, destination) address pairs from every node to the clients assigned to node `home`."""

@@ -247,7 +247,8 @@ def _run_on_new_cluster(
         result = run_adapter_check_steps(fixture, print_message, steps, confirmed_findings)
         result.command = fixture.fetch_start_command()
         if not fixture.network and any(step.tests_client for step in steps):
-            reason = cluster.backend.no_network_reason or "single responses can be dropped only on a local cluster"
+            reason = cluster.backend.no_network_reason or cluster.backend.no_routes_reason
+            reason = reason or "single responses can be dropped only on a local cluster"
             result.collector.notes.append(f"lost responses and partitions were not checked: {reason}")
     finally:
         cluster.close()

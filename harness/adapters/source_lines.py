@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import faulthandler
 import inspect
-import os
 import re
+import tempfile
 import traceback
 from functools import lru_cache
 from pathlib import Path
@@ -51,7 +51,7 @@ def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
     # 1. It allocates objects while it reads another thread's frames, which can trigger a garbage collection.
     # 2. The collection runs a finalizer, which may release the GIL.
     # 3. The other thread resumes, and frees the frames that are still being read.
-    with os.fdopen(os.memfd_create("stacks"), "w+b") as file:
+    with tempfile.TemporaryFile() as file:
         faulthandler.dump_traceback(file)
         file.seek(0)
         all_stacks = file.read().decode("unicode_escape", errors="replace")

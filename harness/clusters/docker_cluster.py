@@ -46,6 +46,7 @@ from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.client_routes import ClientRoutes, format_endpoint
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
+from splitbrain.harness.net.netns.nftables import MissingFeatureError
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.process.ledger import ProcessLedger, temp_folder_prefix
@@ -182,8 +183,10 @@ class DockerBackend(ClusterBackend):
             return
         try:
             self.network.register_address(address, pid)
-        except HostError:
-            # The container has already exited. The harness will notice the exit when the container's output ends.
+        except HostError as error:
+            if isinstance(error, MissingFeatureError):
+                self._reports.report_error(ClusterError(str(error)))
+            # Otherwise the container has already exited, which the harness will notice when its output ends.
             self.network.unregister_address(address)
 
     def start_client_process(

@@ -170,7 +170,7 @@ class RealCluster:
         PortMonitor(self.context, self._closed, self._node_starting, self._reports.report_error)
         self._startup.start_remaining_roles()
         if partitions := self.context.optional_partitions:
-            partitions.find_probeable_pairs()
+            partitions.find_probeable_pairs(with_clients=not self.backend.no_routes_reason)
         self.nemesis = Nemesis(
             self.context,
             self._report_fault_progress,

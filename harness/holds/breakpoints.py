@@ -8,6 +8,7 @@ A large store has 100,000 places. So a *span* of nearby places is read and writt
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import struct
@@ -80,7 +81,7 @@ class Breakpoints:
             os.pwrite(self._memory_fd, code, address)
         except OSError as error:
             if not has_lost_memory(self._pid):
-                raise OSError(error.errno, NO_PATCHES) from error
+                raise OSError(error.errno, NO_PATCHES if error.errno == errno.EIO else error.strerror) from error
 
     def _read_span(self, span: list[int]) -> bytes:
         """Returns nothing if the process is gone."""

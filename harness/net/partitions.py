@@ -37,7 +37,7 @@ class PartitionTracker:
         self._lock = threading.Lock()
         self.probeable_pairs: frozenset[AddressPair] = frozenset()
 
-    def find_probeable_pairs(self) -> None:
+    def find_probeable_pairs(self, *, with_clients: bool = True) -> None:
         """Records which address pairs can reach each other. Call this after the nodes start and before any partition.
 
         Partitions are later confirmed by checking that test packets do not arrive. That check is meaningful only on
@@ -45,6 +45,8 @@ class PartitionTracker:
         clients.
         """
         all_pairs = set(self.edges_to_address_pairs(permutations(self.node_addresses, 2)))
+        if not with_clients:  # Their addresses answer probes, although they do not use them.
+            all_pairs &= set(permutations(self.node_addresses.values(), 2))
         reachable_pairs: set[AddressPair] = set()
         for _ in range(MAX_PROBE_ATTEMPTS):
             reachability = self.network.probe_reachability(all_pairs - reachable_pairs)

@@ -22,6 +22,7 @@ from splitbrain.harness.stacks import ptrace
 from splitbrain.harness.stacks.patch_mailbox import DOORBELL, MAILBOX_NAME, PENDING, REQUEST, write_to_tracee
 
 MAX_ATTEMPTS = 5  # The tracer of holds comes and goes.
+RETRY_SECONDS = 0.01
 TIMEOUT_SECONDS = 10.0
 POLL_SECONDS = 0.0005
 NO_PATCHES = "this kernel lets no process patch another's code: boot it with proc_mem.force_override=ptrace"
@@ -30,7 +31,8 @@ NO_PATCHES = "this kernel lets no process patch another's code: boot it with pro
 def write_as_tracer(pid: int, address: int, content: bytes) -> None:
     """Raises `ProcessLookupError` or `FileNotFoundError` if the process has ended, and otherwise `OSError`."""
     error_number = 0
-    for _ in range(MAX_ATTEMPTS):
+    for attempt in range(MAX_ATTEMPTS):
+        time.sleep(attempt * RETRY_SECONDS)
         tracer = _find_tracer(pid)
         error_number = (
             _ask_tracer(tracer, pid, address, content) if tracer else _attach_and_write(pid, address, content)
@@ -62,7 +64,7 @@ def _attach_and_write(pid: int, address: int, content: bytes) -> int:
 def _ask_tracer(tracer: int, pid: int, address: int, content: bytes) -> int:
     status = ptrace.read_status(tracer)
     inner_pid = int(ptrace.read_status(pid)["NSpid"].split()[len(status["NSpid"].split()) - 1])
-    was_stopped = status["State"].startswith("T")  # A node's init is stopped with the node.
+    was_stopped = False
     with _find_mailbox(tracer, status["Name"]).open("r+b", buffering=0) as mailbox:
         fd = mailbox.fileno()
         fcntl.flock(fd, fcntl.LOCK_EX)
@@ -70,10 +72,12 @@ def _ask_tracer(tracer: int, pid: int, address: int, content: bytes) -> int:
         os.pwrite(fd, PENDING, 0)
 
         def ring_unless_served() -> bool:
+            nonlocal was_stopped
             if os.pread(fd, 1, 0) != PENDING:
                 return True
             os.kill(tracer, DOORBELL)  # Python misses a signal that comes just before a blocking call.
-            if was_stopped:
+            if ptrace.read_status(tracer)["State"].startswith("T"):  # A node's init is stopped with the node.
+                was_stopped = True
                 os.kill(tracer, signal.SIGCONT)
             return False
 

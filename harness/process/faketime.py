@@ -181,22 +181,23 @@ class ProcessClocks:
     def _patch_vdso(self, vdso_start: int, vdso_image: bytes) -> None:
         """Copies `CLOCK_CODE` into the unused end of the vDSO, and redirects the clock functions to it."""
         code_offset = vdso_image.find(CLOCK_CODE)
-        if code_offset >= 0:
-            self._code_address = vdso_start + code_offset
-            return
-        self._require_no_clock_readers()
-        used_bytes = len(vdso_image.rstrip(b"\0"))
-        code_offset = used_bytes + -used_bytes % CODE_ALIGNMENT_BYTES
-        if code_offset + SKEWS_OFFSET + 2 * CLOCK_SKEW_STRUCT.size > len(vdso_image):
-            raise OSError("the vDSO of this kernel has no room for more code")
-        symbol_offsets = _read_dynamic_symbols(vdso_image)
+        is_new = code_offset < 0
+        if is_new:
+            used_bytes = len(vdso_image.rstrip(b"\0"))
+            code_offset = used_bytes + -used_bytes % CODE_ALIGNMENT_BYTES
         self._code_address = vdso_start + code_offset
-        self._write_memory(self._code_address, CLOCK_CODE)
-        self._write_skew(CLOCK_MONOTONIC, NO_SKEW)
-        self._write_skew(CLOCK_REALTIME, NO_SKEW)
+        if is_new:
+            code = CLOCK_CODE.ljust(SKEWS_OFFSET, b"\0") + 2 * CLOCK_SKEW_STRUCT.pack(0, 0, TRUE_RATE)
+            if code_offset + len(code) > len(vdso_image):
+                raise OSError("the vDSO of this kernel has no room for more code")
+            self._write_memory(self._code_address, code)
+        symbol_offsets = _read_dynamic_symbols(vdso_image)
         for symbol, replacement_offset in REPLACEMENT_OFFSETS.items():
-            distance = code_offset + replacement_offset - (symbol_offsets[symbol] + JMP_REL32_BYTES)
-            self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
+            offset = symbol_offsets[symbol]
+            jump = JMP_REL32_OPCODE + struct.pack("<i", code_offset + replacement_offset - offset - JMP_REL32_BYTES)
+            if not vdso_image.startswith(jump, offset):  # An earlier attempt may have ended halfway.
+                self._require_no_clock_readers()
+                self._write_memory(vdso_start + offset, jump)
 
     def _set_aside_readers_in_syscall(self) -> None:
         """Allows the clock to be changed even while threads are paused inside clock_gettime(2).

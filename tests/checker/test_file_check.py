@@ -101,7 +101,7 @@ BAD_FILES: dict[str, tuple[bytes, str]] = {
         INVOKE.encode()[:-3] + b'"' + b"x" * 3_000_000 + b"\n",
         'line 1: expected one JSON object per line, this is \'{"i":0',
     ),
-    "deep": (GOOD.encode() + b'{"value":' + b"[" * 50_000 + b"\n", "line 3: a value that can't be read"),
+    "deep": (GOOD.encode() + b'{"value":' + b"[" * 500_000 + b"\n", "line 3: a value that can't be read"),
     "no-process": (
         GOOD.replace('"process":0', '"process":[0]').encode(),
         'line 1: an event needs a "process" (a number or a name), this one has [0]',

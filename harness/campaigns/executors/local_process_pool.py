@@ -1,7 +1,7 @@
 """Defines the interface of worker pools, and a pool that forks one local process per job.
 
 A simulated run uses one core. The first run of each store, size and load runs alone, and the pool measures its CPU and
-memory. As many as fit within the machine's limits then run in parallel.
+memory. As many as fit within the machine's limits then run in parallel. Later runs can raise the estimate.
 
 Worker processes are killed if their parent dies.
 """
@@ -33,7 +33,6 @@ from splitbrain.harness.campaigns.jobs import (
     summarize_run_for_campaign,
 )
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
@@ -133,13 +132,15 @@ class LocalProcessPool(WorkerPool):
         process.start()
         write_end.close()
         assert process.pid
+        measured = [_get_usage_key(each.job.plan) for each in self._workers if each.meter]
+        needs_meter = not self._max_jobs and job.plan.cluster != "sim" and _get_usage_key(job.plan) not in measured
         worker = _JobProcess(
             job=job,
             process=process,
             result_pipe=read_end,
             started_at=time.monotonic(),
             timeout_seconds=compute_job_timeout_seconds(job, self._timeout_seconds),
-            meter=None if self._max_jobs or self._find_usage(job) else UsageMeter(process.pid),
+            meter=UsageMeter(process.pid) if needs_meter else None,
         )
         self._workers.append(worker)
 
@@ -187,11 +188,13 @@ class LocalProcessPool(WorkerPool):
             if timed_out:
                 cause = f"was killed after {worker.timeout_seconds:.0f} s, its time limit"
             return make_failed_job_result(worker.job, f"the process of this run {cause}")
-        if worker.meter and result.record.outcome != Outcome.INFRASTRUCTURE:  # Its nodes may not have started.
+        if worker.meter:
             if worker.job.plan.cluster == "docker" and result.record.run:
                 with contextlib.suppress(OSError):
                     worker.meter.add_containers(Path(result.record.run))
-            self._usages[_get_usage_key(worker.job.plan)] = worker.meter.compute_usage()
+            key, usage = _get_usage_key(worker.job.plan), worker.meter.compute_usage()
+            earlier = self._usages.get(key, usage)
+            self._usages[key] = Usage(max(usage.cores, earlier.cores), max(usage.memory_bytes, earlier.memory_bytes))
         return result
 
     def count_active_jobs(self) -> int:

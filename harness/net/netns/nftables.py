@@ -106,7 +106,8 @@ ADDRESS_PAIR_KEY_TYPE = TYPE_IPADDR << TYPE_BITS | TYPE_IPADDR
 FAMILY_NUMBERS = {"inet": NFPROTO_INET, "netdev": NFPROTO_NETDEV, "bridge": NFPROTO_BRIDGE}
 KERNEL_OPTIONS = {
     "inet": "CONFIG_NF_TABLES_INET",
-    "netdev": "CONFIG_NFT_FWD_NETDEV, and for containers Linux 5.16",
+    "netdev": "CONFIG_NFT_FWD_NETDEV, and for containers Linux 5.16"
+    " (without disk and compound faults, local nodes get `delay` and `request` through relays)",
     "bridge": "CONFIG_NF_TABLES_BRIDGE",
 }
 # This priority runs the rules before connection tracking. So they apply to every packet, including those of established

@@ -62,3 +62,11 @@ def test_doctor_really_cuts_the_power(monkeypatch, is_effective):
         monkeypatch.setattr(DiskDaemonClient, "cut_power", lambda *_: {})
     works = {each.fault_type: each.works for each in doctor._check_cluster_and_its_faults("local", SilentProgress())}
     assert (works["stall"], works["power"]) == (True, is_effective)
+
+
+@pytest.mark.docker
+@pytest.mark.thorough
+def test_clients_without_addresses_are_not_said_to_be_cut_off(tmp_path):
+    options = ("--cluster", "docker", "--faults", "partition:clients-cut", "--nodes", "3", "--time", "10")
+    result = call_splitbrain("run", *options, "--out", tmp_path, has_listener=True)
+    assert "no addresses of their own" in (Path(result["run"]) / "faults.jsonl").read_text()

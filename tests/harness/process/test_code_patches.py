@@ -29,9 +29,15 @@ print(page[:].decode())
 
 
 @pytest.mark.parametrize("tracer", ["none", "init", "holds"])
-def test_patch_arrives_and_leaves_the_node_stopped_with_its_tracer(tmp_path, tracer):
+def test_patch_arrives_and_leaves_the_node_stopped_with_its_tracer(tmp_path, monkeypatch, tracer):
     if tracer == "init" and not libdw.library:
         pytest.skip(libdw.NOT_INSTALLED)
+    states, read_status = [], ptrace.read_status
+    monkeypatch.setattr(
+        ptrace,
+        "read_status",
+        lambda tid: read_status(tid) | ({"State": states.pop()} if states and tid == init.pid else {}),
+    )
     options = [node_init_process.STACK_FILE_OPTION, tmp_path / "stack"] if tracer == "init" else []
     command = [sys.executable, "-I", "-S", node_init_process.__file__, *options, sys.executable, "-c", PROGRAM]
     with (
@@ -47,6 +53,8 @@ def test_patch_arrives_and_leaves_the_node_stopped_with_its_tracer(tmp_path, tra
             signal_process_tree(init.pid, signal.SIGSTOP)
             wait_until(lambda: is_process_tree_stopped(init.pid))
             for offset, letter in enumerate(b"patch"):
+                # An init that has just been patched itself runs for a moment before it stops again.
+                states = ["R"]
                 write_as_tracer(pid, address + offset, bytes([letter]))
             wait_until(lambda: is_process_tree_stopped(init.pid))
             assert ptrace.read_status(pid)["TracerPid"] == tracer_pid

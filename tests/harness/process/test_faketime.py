@@ -262,3 +262,18 @@ def test_clock_can_be_changed_under_a_spinning_thread_and_never_goes_back(spinne
     assert spinner.change_clocks_in_system_call(ProcessClocks.reset_clocks) == 0
     spinner.change_clocks_in_system_call(lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC, jump_ns=HOUR))
     assert spinner.read_outcome() == "jumped"
+
+
+@pytest.mark.parametrize("good_writes", [1, 3])
+def test_interrupted_patch_is_completed_later(printer, monkeypatch, good_writes):
+    write, writes = ProcessClocks._write_memory, []
+
+    def fail_once(*arguments):
+        writes.append(arguments)
+        if len(writes) == good_writes + 1:
+            raise ClockBusyError
+        write(*arguments)
+
+    monkeypatch.setattr(ProcessClocks, "_write_memory", fail_once)
+    printer.change_clocks(lambda clocks: clocks.skew_clock(CLOCK_REALTIME, jump_ns=SECOND))
+    assert printer.measure_offsets() == ClockOffsets(realtime=10)

@@ -161,6 +161,7 @@ def test_each_store_is_measured_and_must_fit_into_the_memory(tmp_path, monkeypat
 
     monkeypatch.setattr(local_process_pool, "measure_memory_limit_bytes", lambda: limit_bytes)
     pool, job = LocalProcessPool(cores=64, job_runner=run_job), make_job(1, "local")
+    pool._usages[local_process_pool._get_usage_key(job.plan)] = Usage(0, 0)  # as after a run that ended early
     pool.submit_job(job)
     wait_until((tmp_path / "allocated").exists)
     pool.poll_results()
