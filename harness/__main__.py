@@ -129,6 +129,11 @@ def main() -> NoReturn:
     except BrokenPipeError:
         # A reader such as `head` has closed the pipe, which is not a failure of the command.
         signals.redirect_to_devnull(1)
+    except OSError as error:
+        signals.redirect_to_devnull(1)
+        if status != EXIT_INFRASTRUCTURE:  # Otherwise an earlier write has failed too, and said so.
+            _print_error(f"the output could not be written: {error}")
+        status = status or EXIT_INFRASTRUCTURE
     gc.freeze()  # Otherwise Python searches all loaded libraries for garbage several times before it exits.
     sys.exit(status)
 

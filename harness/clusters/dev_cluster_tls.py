@@ -17,6 +17,7 @@ def create_certificate_authority(folder: Path, name: str = "authority") -> Path:
     certificate = folder / f"{name}.pem"
     _run_openssl(
         *("req", "-x509", *NEW_KEY_OPTIONS, "-days", VALIDITY_DAYS, "-subj", f"/CN={name}"),
+        *("-addext", "keyUsage=critical,keyCertSign,cRLSign"),  # Clients demand it since Python 3.13.
         *("-keyout", str(folder / f"{name}.key"), "-out", str(certificate)),
     )
     return certificate

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
@@ -30,7 +31,8 @@ def test_send_buffer_is_bounded_when_the_follower_stops_reading(monkeypatch: pyt
         (port,) = find_free_ports(1)
         metrics = Metrics()
         context = peers.PeerContext("n1", "c", 0, metrics, print, print, print, Configuration)
-        async with await asyncio.start_server(welcome_and_stop_reading, "127.0.0.1", port, limit=1000):
+        # Since Python 3.12, `async with` would wait for the follower's connection to end.
+        with closing(await asyncio.start_server(welcome_and_stop_reading, "127.0.0.1", port, limit=1000)):
             peer = peers.Peer(context, "n2", ("127.0.0.1", port))
             peak_bytes = 0
             while metrics.frames_dropped["buffer-full"] < 10:

@@ -39,7 +39,8 @@ def test_each_group_gets_an_experiment_on_a_run_in_which_it_is_the_primary_viola
     report = run_campaign_with_findings(tmp_path, [LOSS, STALE_FOLLOWER_READ], [LOSS], [STALE_FOLLOWER_READ])
     assert budgets.keys() == {1, 3}
     for name in ("index.html", "summary.md", "findings.json"):
-        assert (report.folder / name).read_text().count("is enough: 4 of 5 runs, and 0 of 5 without faults") == 2
+        count = (report.folder / name).read_text().count("is enough: 4 of 5 runs, and 0 of 5 without faults")
+        assert count == (4 if name == "findings.json" else 2)  # That also keeps each cause for later nights.
     assert "<kill>" not in (report.folder / "index.html").read_text()
 
 

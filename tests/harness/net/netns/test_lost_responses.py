@@ -21,14 +21,14 @@ def echo_connection(connection):
         # The server responds before it logs, so a test that sees the log knows that the response was sent.
         connection.sendall(request)
         print(request.decode(), end="", flush=True)
-with socket.create_server((sys.argv[1], 80)) as server:
+with socket.create_server((sys.argv[1], 8000)) as server:
     print("listening", flush=True)
     while True:
         threading.Thread(target=echo_connection, args=(server.accept()[0],)).start()
 """
 ECHO_CLIENT = """
 import socket, sys
-with socket.create_connection((sys.argv[1], 80)) as connection:
+with socket.create_connection((sys.argv[1], 8000)) as connection:
     print("connected", flush=True)
     connection.sendall(sys.argv[2].encode() + b"\\n")
     try:

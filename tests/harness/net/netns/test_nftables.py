@@ -138,6 +138,7 @@ input()
     assert table_name not in run_nft_list("tables")
 
 
+@pytest.mark.usefixtures("table")
 def test_tables_without_an_owner_are_removed_unless_their_run_is_alive() -> None:
     """Tables have no owner before Linux 5.12. This test creates such tables with the nft command."""
     orphaned_table, live_table = f"{TABLE_PREFIX}dead", f"{TABLE_PREFIX}alive"

@@ -17,6 +17,7 @@ import pytest
 
 from splitbrain.harness.net.client_routes import ClientRoutes, PublishedPort, is_local_address
 from splitbrain.harness.net.proxy import client_router
+from splitbrain.harness.process.seccomp_launcher import OTHER_LISTENER
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS
 
 SOURCE_ADDRESS = "127.0.0.77"
@@ -146,7 +147,7 @@ def test_exception_in_the_module_is_printed_and_fails_the_wrapper(tmp_path: Path
 def test_rejected_seccomp_filter_is_reported(tmp_path: Path) -> None:
     """The kernel allows only one seccomp listener for a process, so a wrapper inside a wrapper fails."""
     result = run_with_bound_source(tmp_path, "127.0.0.0/24", 0, module=client_router.__name__)
-    assert result.stderr == "the connections of clients cannot be intercepted: Device or resource busy\n"
+    assert result.stderr == f"the connections of clients cannot be intercepted: {OTHER_LISTENER}\n"
     assert result.returncode == 1
 
 
@@ -154,7 +155,7 @@ def test_docker_cluster_without_its_bridge_and_seccomp_runs_plain_clients(tmp_pa
     """The backend runs inside a wrapper here, so it cannot get a seccomp listener."""
     (tmp_path / "client.py").write_text(BACKEND_MODULE)
     result = run_with_bound_source(tmp_path, "127.0.0.0/24", 0)
-    assert result.stdout.startswith("worker not checked: whether clients connected"), result.stderr
+    assert result.stdout.startswith("worker not tested: network faults for clients"), result.stderr
 
 
 @pytest.fixture

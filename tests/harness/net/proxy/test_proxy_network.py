@@ -20,6 +20,7 @@ from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_i
 from splitbrain.harness.net.local_network import NetworkProcessHandle, ProxyNetwork
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.process import tree
+from splitbrain.harness.process.seccomp_launcher import OTHER_LISTENER
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 
@@ -422,8 +423,7 @@ def test_rejected_seccomp_filter_is_reported_with_the_error_of_the_kernel(proxy:
     nested = proxy.start_program(proxy.client_address, [sys.executable, "-P", "-c", NESTED_PROXY_SCRIPT], "nested")
     assert nested.wait(TIMEOUT_SECONDS) == 1
     assert proxy.read_log("nested")[-1].endswith(
-        "HostError: the kernel does not let connections be redirected (seccomp user notification):"
-        " Device or resource busy"
+        f"HostError: the kernel does not let connections be redirected (seccomp user notification): {OTHER_LISTENER}"
     )
 
 
