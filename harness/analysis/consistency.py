@@ -21,6 +21,7 @@ A store may promise an isolation level while a workload has no transactions.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -186,6 +187,14 @@ def _check_eventual_consistency(workload: str, events: Events, check: HistoryChe
     return verdict if results.verdict == "valid" else results
 
 
+def _rename_passing_miss(loss: Verdict, events: Events, model: Model) -> Verdict:
+    """An element that every node returns in the end is not lost, although a final read lacks it."""
+    traced = copy.copy(loss)
+    add_fate(traced, History.from_events(events), model)
+    lasts = traced.fate.last_responses if traced.fate else []
+    return traced if lasts and all(last.has_update is not False for last in lasts) else loss
+
+
 def _check_linearizability(workload: str, consistency: str, check: HistoryChecker, events: Events) -> Verdict:
     """Checks a history against the workload's data model, such as a register or a set.
 
@@ -197,7 +206,8 @@ def _check_linearizability(workload: str, consistency: str, check: HistoryChecke
     # Check that every node has every set element at the end of the run. Skip this if the store promises only session
     # guarantees, because those do not require an element to reach all nodes.
     if verdict.verdict == "valid" and model.name == "set-full" and consistency != SESSIONS:
-        verdict = find_incomplete_final_read(events, check_events) or verdict
+        incomplete = find_incomplete_final_read(events, check_events)
+        verdict = _rename_passing_miss(incomplete, events, model) if incomplete else verdict
     second_model = WORKLOADS[workload].linearizability_model
     if verdict.verdict == "invalid" or not second_model:
         return verdict

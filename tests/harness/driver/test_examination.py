@@ -290,7 +290,7 @@ def list_rules(log):
 
 @pytest.mark.parametrize("stops", [True, False])
 @pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("workload, share", [("append", 0.1), ("append", 0.6), ("register", 0.3)])
+@pytest.mark.parametrize("workload, share", [("append", 0.1), ("append", 0.6), ("register", 0.3), ("set", 0.2)])
 def test_reads_that_are_stale_by_chance_have_one_name(workload, share, nodes, stops):
     plan = replace(PLAN, nodes=nodes, workloads=(workload,))
     for seed in seeds(25):
