@@ -32,6 +32,7 @@ from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
+    choose_context_variables,
     connect_to_engine,
     create_network,
     format_engine_error,
@@ -195,9 +196,7 @@ class DockerBackend(ClusterBackend):
         *options, client_module = python_arguments
         arguments = (*options, *self._wrap_client_module(address, client_module))
         environment = {**os.environ, CONTAINER_PREFIX_VARIABLE: f"{NAME_PREFIX}{self.run_id}-"}
-        if "DOCKER_HOST" not in environment:
-            # Splitbrain ignores Docker contexts, so the adapter's `docker exec` must do so too.
-            environment["DOCKER_CONTEXT"] = "default"
+        environment |= choose_context_variables()  # for the adapter's `docker exec`
         return self.starter.start(address, (sys.executable, *arguments), environment, self.folder, streams)
 
     def _wrap_client_module(self, address: str, client_module: str) -> Sequence[str]:

@@ -57,12 +57,13 @@ class ResourceMonitor:
         self._thread.join()
 
 
-def read_cpu_seconds(pid: int) -> float:
+def read_cpu_seconds(pid: int, *, with_reaped_children: bool = False) -> float:
     """Returns the CPU time that a process has used so far, or 0 if the process has exited."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         fields_after_name = _read_proc_file(pid, "stat").rpartition(b")")[2].split()
-        # These two fields are utime and stime; see proc_pid_stat(5).
-        return sum(map(int, fields_after_name[11:13])) / os.sysconf("SC_CLK_TCK")
+        # These fields are utime and stime, and then cutime and cstime; see proc_pid_stat(5).
+        end = 15 if with_reaped_children else 13
+        return sum(map(int, fields_after_name[11:end])) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
 

@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers.docker_engine import choose_context_variables
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.secrets.masking import mask_secrets
 
@@ -116,11 +117,7 @@ def build_images(document: Mapping[str, Any], source: ComposeSource) -> None:
     """
     command = [*find_compose_command(), "--project-directory", str(source.files[0].parent), "--file", "-"]
     command += ["--project-name", document["name"], "--ansi", "never", "build"]
-    variables = dict(source.variables)
-    if "DOCKER_HOST" not in os.environ:
-        # Splitbrain ignores Docker contexts and talks to the default engine, so Compose must build the images there
-        # too.
-        variables["DOCKER_CONTEXT"] = "default"
+    variables = {**source.variables, **choose_context_variables()}
     process = _run(command, variables, json.dumps(_replace_in_strings(document, "$", "$$")))
     if process.returncode != 0:
         lines = [line for line in (mask_secrets(process.stdout) + process.stderr).splitlines() if line.strip()]

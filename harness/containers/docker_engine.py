@@ -79,6 +79,11 @@ def connect_to_engine() -> Engine:
     return engine
 
 
+def choose_context_variables() -> dict[str, str]:
+    """Splitbrain ignores Docker contexts. These variables make Docker's commands do so too."""
+    return {} if "DOCKER_HOST" in os.environ else {"DOCKER_CONTEXT": "default"}
+
+
 def _environment_with_podman_fallback() -> Mapping[str, str]:
     if "DOCKER_HOST" in os.environ or os.access(DOCKER_SOCKET, os.F_OK) or not os.access(PODMAN_SOCKET, os.F_OK):
         return os.environ

@@ -21,6 +21,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE, build_rootfs
 from splitbrain.harness.containers.docker_engine import (
     Engine,
+    choose_context_variables,
     format_engine_error,
     make_docker_labels_for_run,
     remove_container,
@@ -171,8 +172,7 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
 
 def build_image_with_buildkit(tag: str, dockerfile: Path) -> None:
     """The SDK has only the legacy builder. Raises `ClusterError`."""
-    context = {} if "DOCKER_HOST" in os.environ else {"DOCKER_CONTEXT": "default"}  # as for the engine
-    environment = {**os.environ, **context, "DOCKER_BUILDKIT": "1"}
+    environment = {**os.environ, **choose_context_variables(), "DOCKER_BUILDKIT": "1"}
     command = ["docker", "build", "--tag", tag, "--file", str(dockerfile), str(dockerfile.parent)]
     problem = f"{dockerfile} needs BuildKit, through the command `docker` with its plugin buildx"
     try:

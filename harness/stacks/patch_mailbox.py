@@ -16,9 +16,8 @@ MAILBOX_NAME = "splitbrain-patches"
 MFD_CLOEXEC = 1
 DOORBELL = signal.SIGURG  # A process without a handler ignores it.
 PENDING = b"\xff"  # The first byte of a request. The tracer replaces it by an errno, or by 0.
-REQUEST = struct.Struct(
-    "=xiQI"
-)  # the process's id in the tracer's namespace, the address, and the size of what follows
+# The process's id in the tracer's namespace, the address, and the size of what follows
+REQUEST = struct.Struct("=xiQI")
 
 
 def open_mailbox() -> None:

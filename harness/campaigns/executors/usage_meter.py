@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import time
 from contextlib import suppress
@@ -10,12 +9,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from splitbrain.harness.clusters.resource_monitor import read_cpu_seconds
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.process.memory_limits import resident_bytes
 from splitbrain.harness.process.tree import descendant_pids
-
-STAT_CPU_FIELDS = slice(11, 15)  # utime and stime, also of the children that it has reaped; see proc_pid_stat(5)
 
 
 class Usage(NamedTuple):
@@ -31,13 +29,12 @@ class UsageMeter:
         self.memory_bytes = 0
 
     def sample_processes(self) -> None:
-        ticks = memory_bytes = 0
+        cpu_seconds, memory_bytes = 0.0, 0
         for pid in sorted({self._root_pid, *descendant_pids(self._root_pid)}):
             with suppress(OSError):
-                fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-                ticks += sum(map(int, fields[STAT_CPU_FIELDS]))
+                cpu_seconds += read_cpu_seconds(pid, with_reaped_children=True)
                 memory_bytes += _read_proportional_bytes(pid)
-        self.cpu_seconds = max(self.cpu_seconds, ticks / os.sysconf("SC_CLK_TCK"))
+        self.cpu_seconds = max(self.cpu_seconds, cpu_seconds)
         self.memory_bytes = max(self.memory_bytes, memory_bytes)
 
     def add_containers(self, run_folder: Path) -> None:
