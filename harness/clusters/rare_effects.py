@@ -1,7 +1,7 @@
 """Notices signs that a node has done something unusual to its files.
 
-A *rare effect* is a torn record, or a rename, truncation or log line about storage that no other process of the run has
-shown. Each start of a node is another process. This only guides the search, and is no evidence of a bug.
+A *rare effect* is a torn record, or a rename, truncation or log line about storage that at most one other process of
+the run has shown. Each start of a node is another process. This only guides the search, and is no evidence of a bug.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.util.errors import HostError
 
 STORAGE_WORDS = re.compile(
-    r"snap|checkpoint|compact|trunc|torn|corrupt|repair|recover|discard|roll\w* ?back|clear|resync"
+    r"snap|checkpoint|compact|trunc|torn|corrupt|repair|recover|discard|roll\w* ?back|clear|resync|conflict"
 )
 WORD = re.compile(r"\b[a-z]{3,}\b")
+MAX_PROCESSES = 2
 WORDS_PER_LINE = 10  # Later ones are mostly details.
 MAX_READ_BYTES = 1 << 16  # The load waits meanwhile.
 
@@ -50,7 +51,7 @@ class RareEffectDetector:
                 candidates += [(name, RareEffect.FILE_CALL, call) for call in activity.calls]
                 if activity.was_torn:
                     effects.append((name, RareEffect.TORN_RECORD))
-        effects += [(name, effect) for name, effect, sign in candidates if self._counts[sign] == 1]
+        effects += [(name, effect) for name, effect, sign in candidates if self._counts[sign] <= MAX_PROCESSES]
         return [(name, effect) for name, effect in dict.fromkeys(effects) if self._nodes[name].is_serving]
 
     def count_syncs(self, node: str) -> int:

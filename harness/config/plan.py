@@ -286,7 +286,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def faults_end_ns(self) -> int:
         """Returns the time by which the last fault must have ended. The load continues until `end_ns`."""
-        return round((self.seconds - min(2.0, 0.1 * self.seconds)) * SECOND)
+        max_quiet_seconds = 0.3 if self.varies_settings else 2.0
+        return round((self.seconds - min(max_quiet_seconds, 0.1 * self.seconds)) * SECOND)
 
     @property
     def check_budget_seconds(self) -> float:

@@ -8,7 +8,8 @@ A crash is described by three things:
 
 There is time for only a few dozen crashes, so their order matters. Each possible crash has a score, called its cost,
 and the cheapest crash is tried first. A crash that is likely to expose a bug starts with a low cost. Its cost rises
-each time that it is tried, also in another phase.
+each time that it is tried, also in another phase. The run's seed adds a little to each cost, so that simultaneous runs
+divide the untried crashes among themselves.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import threading
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from itertools import pairwise
+from random import Random
 from typing import NamedTuple
 
 import msgspec
@@ -66,6 +68,12 @@ METHOD_COSTS = {
 # syncs its log all the time. So during a compaction, it should be crashed at the compaction's own calls first, and not
 # at yet another log sync.
 INHERITED_POINT_COST = 2
+# For the calls of a plain start, in a node that is meant to crash while it catches up.
+STARTUP_POINT_COST = 8
+MAX_SEED_COST = 2
+# A recovering node passes most of its calls only once, and a crash costs just one more start. So it crashes at the
+# first call that costs at most this much more than the cheapest, which may never come.
+RECOVERY_COST_SLACK = 3
 # Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
 # Lowers the priority of crashing a node at a system call where it has already been crashed in another way. For example,
@@ -112,9 +120,8 @@ PHASE_WEIGHTS = {
     # Crashing a node while it catches up on missed updates gets a high priority. That code rarely runs, so it tends to
     # have the most bugs.
     NodePhase.CATCH_UP: 0.7,
-    # In this test, a node is crashed while it restarts and the cluster needs it for a majority. The test is chosen most
-    # often because it yields only one crash each time. The catch-up test above yields several.
-    NodePhase.QUORUM: 0.6,
+    NodePhase.QUORUM: 1.0,
+    NodePhase.LEADER: 1.0,  # Its crash also brings an election, and often leaves a log tail to overwrite.
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
     # node a second time while it restarts.
     NodePhase.RESTART: 3.0,
@@ -398,6 +405,7 @@ class CrashCoverage:
     def __init__(self) -> None:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
+        self._seed: int | None = None
         self.role = ""
         # To crash a node at a system call, the harness has to wait for that call. But a call that is known from an
         # earlier run may never occur in this one, for example because the store's settings differ. These are the calls
@@ -405,9 +413,10 @@ class CrashCoverage:
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
-    def resume_from(self, earlier_runs: CoverageRecord) -> None:
+    def resume_from(self, earlier_runs: CoverageRecord, seed: int | None = None) -> None:
         """Loads the record of where earlier runs have crashed the store, so that this run can crash it elsewhere."""
         self._record_of_all_roles = earlier_runs
+        self._seed = seed
 
     def for_role(self, role: str) -> CrashCoverage:
         """Returns a view for one kind of node, such as "db". The view shares all state with this object."""
@@ -462,7 +471,21 @@ class CrashCoverage:
             phase = min(phases, key=lambda phase: self._weighted_selection_count(phase, fault_kind))
             return self._choose_cheapest_points(phase, methods, call_kinds)
 
-    def _choose_cheapest_points(self, phase: NodePhase, methods: Sequence[str], call_kinds: list[str]) -> CrashChoice:
+    def choose_recovery_crash(self, phase: NodePhase, methods: Sequence[str]) -> CrashChoice:
+        """Plans a further crash of a node. It never explores, since the node's last recovery is only watched."""
+        call_kinds = [call for call in CALL_KINDS if call != WRITE_CALL]
+        with self._lock:
+            return self._choose_cheapest_points(phase, methods, call_kinds, is_recovery=True)
+
+    def _draw_fraction(self, *subject: str) -> float:
+        """Returns a number from 0 to 1 that stays the same throughout a run."""
+        if self._seed is None:
+            return 0.5
+        return Random("/".join((f"{self._seed}/nemesis/crash", *subject))).random()  # noqa: S311 - not for security
+
+    def _choose_cheapest_points(
+        self, phase: NodePhase, methods: Sequence[str], call_kinds: list[str], *, is_recovery: bool = False
+    ) -> CrashChoice:
         known_points = self._phase_record(phase).points
         inherited_points = self._find_inherited_points(phase)
         tried_elsewhere = self._find_methods_tried_elsewhere(phase)
@@ -470,7 +493,10 @@ class CrashCoverage:
         candidates = [point for point in all_points if parse_syscall_from_crash_point(point) in call_kinds]
         extra_costs = self._record.violation_costs(phase)
         for point in inherited_points.intersection(candidates):
-            extra_costs[point] += INHERITED_POINT_COST
+            extra_costs[point] += STARTUP_POINT_COST if phase is NodePhase.CATCH_UP else INHERITED_POINT_COST
+        if self._seed is not None:
+            for point in known_points:
+                extra_costs[point] += int((MAX_SEED_COST + 1) * self._draw_fraction(phase, point))
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
         # Find the best way to crash the node at each known call, such as `sync wal/*.wal`. Do the same for each bare
@@ -487,7 +513,9 @@ class CrashCoverage:
             if point in cheapest and point not in self._unreachable_points[self.role, phase]
         }
         cost_limit = min(reachable_costs.values(), default=None)
-        if cost_limit is None or self._should_explore_phase(phase, cost_limit):
+        if is_recovery:
+            cost_limit = (cost_limit or 0) + RECOVERY_COST_SLACK
+        elif cost_limit is None or self._should_explore_phase(phase, cost_limit):
             cheapest_unknown_cost = min(cheapest[call].cost for call in call_kinds)
             cost_limit = max(cheapest_unknown_cost, EXPLORATION_COST_LIMITS.get(phase, 0))
         chosen_methods = {point: method for point, (method, cost) in cheapest.items() if cost <= cost_limit}
@@ -520,7 +548,7 @@ class CrashCoverage:
         violation_costs = self._record.violation_costs(phase)
         if record.points and all(violation_costs[point] for point in record.points):
             weight *= FAILING_PHASE_WEIGHT_FACTOR
-        count = record.selection_counts.get(fault_kind, 0) + 0.5
+        count = record.selection_counts.get(fault_kind, 0) + self._draw_fraction(phase)
         if fault_kind in KILLING_FAULT_KINDS:
             # Otherwise power cuts would go through the same phases as the kills just before them.
             count += sum(record.selection_counts.get(kind, 0) for kind in KILLING_FAULT_KINDS - {fault_kind}) / 2

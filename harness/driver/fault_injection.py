@@ -34,7 +34,7 @@ from splitbrain.workloads.load import Load
 from splitbrain.workloads.timed_load import TimedLoad
 from splitbrain.workloads.varied_load import VariedLoad
 
-INSPECTION_RETRY_NS = 20 * MILLISECOND
+EPISODE_RETRY_NS = 20 * MILLISECOND
 FAILOVER_RETRY_NS = 5 * MILLISECOND  # well below a heartbeat, which tells the followers of the last commit
 
 
@@ -76,23 +76,23 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
         scheduler.suspend_schedule(scheduler.next_due_ns, idle_end_ns)
         loop.log.faults_delayed = True
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        _postpone_faults(loop, now_ns, RETRY_INTERVAL_NS)
+        _postpone_faults(loop, now_ns, EPISODE_RETRY_NS if loop.follow_ups else RETRY_INTERVAL_NS)
     elif (loop.inspector or loop.follow_ups) and (due := scheduler.timed_faults_due_by(now_ns)):
         if not loop.unrecovered_faults:
             _finish_episode(loop, due, now_ns)
         elif any(is_inserted(loop.log.fault_by_id(fault_id)) for fault_id in loop.unrecovered_faults):
-            _postpone_faults(loop, now_ns, INSPECTION_RETRY_NS)
+            _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
 
 
 def _finish_episode(loop: LoopState, due: Sequence[Fault], now_ns: int) -> None:
     """Holds the `due` faults back until the nodes of the last episode have been read, and restarted if need be."""
     inspector = loop.inspector
     if inspector and inspector.must_hold_faults(now_ns):
-        _postpone_faults(loop, now_ns, INSPECTION_RETRY_NS)
+        _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
     elif loop.follow_ups and (kill := loop.follow_ups.take_due_kill(now_ns)):
         _start_unplanned_fault(loop, kill, due, now_ns)
     elif loop.follow_ups and loop.follow_ups.is_waiting:
-        _postpone_faults(loop, now_ns, INSPECTION_RETRY_NS)
+        _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
     elif inspector and loop.may_add_faults and (promotion := plan_promotion(loop.log, inspector, now_ns)):
         _start_unplanned_fault(loop, promotion, due, now_ns)
 

@@ -6,6 +6,7 @@
 - No new fault starts while the cluster is still recovering (`harness/faults/scheduling/pacer.py`).
 - Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
 - In chaos, holds that accompany such a fault last until it is over.
+- In chaos, a long absence (`harness/search/fault_strengths.py`) lasts until the node has missed many updates.
 - Request faults and faults that call the store's administrative API wait for each other.
 
 The cluster's `ClusterTiming` says which of these rules apply.
@@ -13,6 +14,7 @@ The cluster's `ClusterTiming` says which of these rules apply.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Set as AbstractSet
 
 from splitbrain.harness.analysis.excuses import find_removed_nodes
@@ -22,8 +24,10 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, can_faults_overlap, is_background_fault
+from splitbrain.harness.faults.crashes.phases import FEW_UPDATES, MANY_UPDATES, MAX_ABSENCE_SECONDS
 from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.search.fault_strengths import LONG_ABSENCE_PARAMETER
 from splitbrain.harness.util.units import SECOND
 
 # How long the old leader stays isolated after a new leader has been elected. During this time, clients talk to both
@@ -52,11 +56,13 @@ class FaultTiming:
         self._cluster_timing = cluster_timing
         self._pacer = FaultPacer()
         self._chaos_pacer = ChaosPacer(log.plan.rate, log.plan.time_scale)
+        self._latest_updates_ns: deque[int] = deque(maxlen=MANY_UPDATES)
 
     def record_update(self, now_ns: int) -> None:
         """Records that the store has acknowledged a write. The pace of writes shows whether it has recovered."""
         self._pacer.record_update(now_ns, self._log.baseline_end_ns)
         self._chaos_pacer.record_update(now_ns)
+        self._latest_updates_ns.append(now_ns)
 
     def must_hold(self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int) -> bool:
         """Returns whether the next faults must be postponed, for example because the cluster is still recovering."""
@@ -94,6 +100,8 @@ class FaultTiming:
         is prolonged until they have done so, up to a time limit.
         """
         log = self._log
+        if self._paces_chaos() and self._is_falling_behind(log.fault_by_id(fault_id), now_ns):
+            return log.fault_by_id(fault_id)
         if self._paces_chaos() and is_background_fault(log.fault_by_id(fault_id)) and self._is_script_running():
             return log.fault_by_id(fault_id)
         if not self._paces_faults() or not log.plan.has_leader:
@@ -111,6 +119,15 @@ class FaultTiming:
             overlap_ns = 0 if fault.family in NODE_KILLING_TYPES else TWO_LEADERS_OVERLAP_NS
             latest_ns = min(latest_ns, absence.replaced_at_ns + overlap_ns)
         return fault if now_ns < latest_ns else None
+
+    def _is_falling_behind(self, fault: Fault, now_ns: int) -> bool:
+        """Returns whether the cluster serves during a long absence, which has not covered enough updates yet."""
+        installed = self._log.steps_by_phase(fault.id).get(FaultPhase.INSTALLED)
+        if not installed or not fault.parameters.get(LONG_ABSENCE_PARAMETER) or FAULT_TYPES[fault.family].exclusive:
+            return False
+        missed_updates = sum(at_ns > installed.at for at_ns in self._latest_updates_ns)
+        latest_ns = min(installed.at + MAX_ABSENCE_SECONDS * SECOND, self._log.faults_end_ns)
+        return FEW_UPDATES <= missed_updates < MANY_UPDATES and now_ns < latest_ns
 
     def _is_script_running(self) -> bool:
         steps = self._log.fault_steps

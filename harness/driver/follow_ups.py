@@ -18,8 +18,7 @@ from splitbrain.harness.util.units import NEVER_NS, SECOND
 MIN_SYNCS = 3
 # These are scaled up for slow stores.
 MAX_WORK_NS = SECOND  # Some nodes never sync.
-TORN_INTERVAL_NS = 10 * SECOND
-OTHER_INTERVAL_NS = 30 * SECOND  # after any follow-up, since most new calls and log lines are harmless
+INTERVAL_NS = 5 * SECOND  # between two follow-ups of one kind of effect
 
 
 class _Pending(NamedTuple):
@@ -75,8 +74,5 @@ class FollowUps:
         # A follower's restart costs no election.
         leaders = {log.leader_before(NEVER_NS, role)[1] for role in log.plan.topology.roles_with_leader}
         node, effect = min(allowed, key=lambda each: (each[1] is not RareEffect.TORN_RECORD, each[0] in leaders))
-        for other in (RareEffect.FILE_CALL, RareEffect.LOG_LINE):
-            self._allowed_from_ns[other] = now_ns + round(OTHER_INTERVAL_NS * log.time_scale)
-        if effect is RareEffect.TORN_RECORD:
-            self._allowed_from_ns[effect] = now_ns + round(TORN_INTERVAL_NS * log.time_scale)
+        self._allowed_from_ns[effect] = now_ns + round(INTERVAL_NS * log.time_scale)
         return _Pending(node, effect, self._count_syncs(node) + MIN_SYNCS, deadline_ns)

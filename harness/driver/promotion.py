@@ -19,7 +19,7 @@ from splitbrain.harness.search.follow_ups import FOLLOWS_PARAMETER, aim_at_role
 from splitbrain.harness.util.units import SECOND
 
 MIN_MISSED_UPDATES = 100
-MAX_TIME_SHARE = 0.1
+MAX_TIME_SHARE = 0.2
 DURATION_NS = 2 * SECOND  # times `time_scale`
 
 

@@ -121,7 +121,7 @@ def run_scenario_on_cluster(
     failed_start: str | None = None
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
-        first_start.crash_coverage.resume_from(crash_points)
+        first_start.crash_coverage.resume_from(crash_points, plan.seed)
         session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types))
         log.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster

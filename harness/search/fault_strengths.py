@@ -2,6 +2,8 @@
 
 The timeouts are unknown, but a failover takes two or three of them, and compound faults measure that. By default a
 pause outlasts a failover, and a stalled sync stays far below it. Chaos gives some of them the other strength.
+
+Likewise, some *absences* of nodes last for so many updates that they should need a snapshot.
 """
 
 from __future__ import annotations
@@ -13,9 +15,12 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.faults.compound.scenario_scripting_api import ASSUMED_FAILOVER_SECONDS, estimate_failover
+from splitbrain.harness.faults.crashes.crash import CRASH
+from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.faults.network.clog import CLOG
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.storage.stall import STALL
@@ -26,6 +31,11 @@ SHORT_FAILOVERS = (0.15, 0.5)
 LONG_FAILOVERS = (1.2, 2.5)
 SHORT_OUTAGE_PROBABILITY = 0.3
 LONG_STALL_PROBABILITY = 0.5
+LONG_ABSENCE_PARAMETER = "falls_behind"
+LONG_ABSENCE_PROBABILITY = 0.6
+CRASHES_IN_A_ROW = (1, 3, 4, 5, 6)
+# A node that redirects reads is promoted anyway (`harness/driver/promotion.py`). One that forwards them unseen is not.
+PROMOTION_PROBABILITY = 0.25
 
 
 class FaultStrengths:
@@ -52,7 +62,17 @@ class FaultStrengths:
             return replace(fault, until=until_ns, parameters={**fault.parameters, "slow_ns": slow_ns})
         if fault.family in {PAUSE.name, CLOG.name} and chance < SHORT_OUTAGE_PROBABILITY:
             return replace(fault, until=fault.at + self._draw_duration_ns(SHORT_FAILOVERS))
+        if fault.family == CRASH.name:
+            fault = self._vary_crash(fault)
+        is_absence = fault.family == CRASH.name or FAULT_TYPES[fault.family].causes_failover
+        if is_absence and self._rng.random() < LONG_ABSENCE_PROBABILITY:
+            return replace(fault, parameters={**fault.parameters, LONG_ABSENCE_PARAMETER: True})
         return fault
+
+    def _vary_crash(self, fault: Fault) -> Fault:
+        promote = self._rng.random() < PROMOTION_PROBABILITY and not CrashParameters.from_fault(fault).spares_majority
+        crashes = self._rng.choice(CRASHES_IN_A_ROW)
+        return replace(fault, parameters={**fault.parameters, "crashes": crashes, "promote": promote})
 
     def _draw_duration_ns(self, failovers: tuple[float, float]) -> int:
         seconds = self._rng.uniform(*failovers) * self._failover_seconds

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND
+from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT, OWN_START_EVENT, is_final_restart
 from splitbrain.harness.faults.step import FINAL_RESTART_ID, FOLLOW_UP_SUFFIX
@@ -56,11 +57,11 @@ def has_lasting_state(workload: str) -> bool:
 def prepare_follow_ups(
     plan: Plan, faults: Sequence[Fault], unavailable_types: Collection[str] = ()
 ) -> tuple[Fault, ...]:
-    """Lets the power cuts of compound and disk faults tear a record, and adds the final restart if chaos allows."""
+    """Lets the power cuts that would lose all unsynced data tear a record, and adds the final restart if allowed."""
     rng = Random(f"{plan.seed}/nemesis/follow-ups")  # noqa: S311 - not used for security
     schedule = []
     for fault in faults:
-        if fault.family in {COMPOUND.name, DISK.name}:
+        if fault.family in {COMPOUND.name, CRASH.name, DISK.name} and not fault.parameters.get("survives"):
             fault = replace(fault, parameters={**fault.parameters, "torn_bytes": rng.randint(1, MAX_TORN_BYTES)})
         schedule.append(fault)
     roles = [role for role in list_restartable_roles(plan, "all", unavailable_types) if not role.limits_outages]

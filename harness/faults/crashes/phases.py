@@ -16,7 +16,8 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
-from splitbrain.harness.disk.crash_point_coverage import NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.disk.disk_fault_interface import TrapSpec
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
@@ -37,6 +38,7 @@ UPDATES_AS_LEADER = 25
 # This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
 MANY_UPDATES_TIMEOUT_SECONDS = 4.0
+MAX_ABSENCE_SECONDS = 6.0
 # How long a crash fault waits, before it begins, for a node that exited unexpectedly to come back.
 HEALTH_TIMEOUT_SECONDS = 2.0
 # The time that must pass after a node's last unexpected exit before the node counts as healthy. An open port does not
@@ -89,6 +91,10 @@ class CrashScript:
         """Returns the crashed node, and all other nodes that this fault has killed along the way."""
         return list({self.victim.name: self.victim, **self._ever_killed}.values())
 
+    @property
+    def can_spare_victim(self) -> bool:
+        return self._minority_size > 0
+
     def await_healthy_cluster(self) -> bool:
         """Waits until all nodes are up and the cluster acknowledges an update. Returns False after a timeout.
 
@@ -107,20 +113,39 @@ class CrashScript:
         nodes are killed, so that the cluster has no majority without the target node.
         """
         self.kill_nodes([self.victim])
-        if not self._minority_size:
+        if not self.can_spare_victim:
             return
         if self.phase is NodePhase.CATCH_UP:
-            self.await_many_updates()
-            if not CrashParameters.from_fault(self._lifecycle.fault).spares_majority:
-                # We want the lagging node to catch up from a snapshot. But a leader may keep the missing entries in
-                # memory, and send those instead. So restart every node except the lagging one, which clears their
-                # memory.
-                self.kill_nodes(self._others)
-                self.start_nodes(self._others)
+            self.leave_victim_behind()
             return
         self.await_updates()
         if self.phase is NodePhase.QUORUM:
             self.kill_nodes(self._others[: self._minority_size])
+
+    def leave_victim_behind(self) -> None:
+        """Lets the victim, which is down, miss so many updates that it should need a snapshot."""
+        self._await_acknowledgements(MANY_UPDATES, MAX_ABSENCE_SECONDS, lambda: False)
+        parameters = CrashParameters.from_fault(self._lifecycle.fault)
+        if parameters.spares_majority:
+            return
+        # A leader may keep the missing entries in memory, and send those instead. A restart clears its memory.
+        self.kill_nodes(self._others)
+        if parameters.point or self._ctx.crash_coverage.typical_points(NodePhase.RESTART):
+            self.start_nodes(self._others)
+        else:
+            self._learn_startup_calls()
+
+    def _learn_startup_calls(self) -> None:
+        """Starts the other nodes and watches one, since a crash that is meant for catching up must skip its calls."""
+        disks, node = self._ctx.disks, self._others[0].name
+        disks.arm_trap(node, TrapSpec(None, frozenset()))
+        try:
+            self.start_nodes(self._others)
+            self.await_updates(1)
+            calls = disks.trap_state(node).seen
+        finally:
+            disks.disarm_trap(node)
+        self._ctx.crash_coverage.add_attempt(CrashAttempt(NodePhase.RESTART, "", None, calls, follow_up=True))
 
     def start_victim(
         self, unless: Callable[[], bool] = lambda: False, on_listening: Callable[[], None] = lambda: None

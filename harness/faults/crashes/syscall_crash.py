@@ -14,6 +14,7 @@ import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import (
     RESTART_PHASES,
+    SERVING_PHASES,
     CrashAttempt,
     CrashChoice,
     NodePhase,
@@ -171,6 +172,9 @@ class CrashSeries:
             return
         is_still_behind = script.phase is NodePhase.CATCH_UP and not self.crashes[0].late
         phase = script.phase if is_still_behind or script.phase is NodePhase.QUORUM else NodePhase.RESTART
+        if self._parameters.falls_behind and script.phase in SERVING_PHASES and script.can_spare_victim:
+            script.leave_victim_behind()
+            phase = NodePhase.CATCH_UP
         while True:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
@@ -224,7 +228,7 @@ class CrashSeries:
                 crash = self._pinned_crashes[crash_count]
                 return CrashChoice(crash.phase, {crash.point: crash.method})
         elif crash_count < self._parameters.max_crashes:
-            return self._ctx.crash_coverage.choose_next_crash([phase], self._methods)
+            return self._ctx.crash_coverage.choose_recovery_crash(phase, self._methods)
         return _observe_without_crashing(phase)
 
     def _run_phase_under_trap(
@@ -395,8 +399,10 @@ class CrashSeries:
     def _drop_unsynced_writes(self) -> PowerCutLosses | None:
         """Removes the unsynced writes from the killed node's files, as a power cut would, and returns what was lost."""
         victim = self._victim
-        seed = PowerCutParameters.from_fault(self._lifecycle.fault).survival_seed
-        lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, seed))
+        cut = PowerCutParameters.from_fault(self._lifecycle.fault)
+        lost = victim.call_while_down(
+            partial(self._disks.cut_power, victim.name, cut.survival_seed, torn_bytes=cut.torn_bytes)
+        )
         if self._kind == "power":
             # The node may lose power again while it recovers. `cut_power` needs a new `prepare_power_cut` each time.
             self._disks.prepare_power_cut(victim.name)

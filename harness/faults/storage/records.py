@@ -30,7 +30,7 @@ class PowerCutParameters(msgspec.Struct, frozen=True):
 
     # This seed decides which unsynced writes survive, whole or torn. With 0, none does.
     survival_seed: int = msgspec.field(default=0, name="survives")
-    torn_bytes: int = 0  # for compound and disk faults: how much of a lost append is left
+    torn_bytes: int = 0  # for compound, crash and disk faults: how much of a lost append is left
 
     @classmethod
     def from_fault(cls, fault: Fault) -> PowerCutParameters:
