@@ -13,6 +13,7 @@ from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
+from splitbrain.harness.analysis.unreached_writes import describe_unreached_writes
 from splitbrain.harness.cluster import UnsupportedFault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
@@ -68,6 +69,7 @@ def make_untested_fault_finding(unsupported: UnsupportedFault) -> Finding:
 def describe_untested_durability(log: RunLog) -> Iterator[str]:
     """Yields the caveats of a pass."""
     yield from _describe_unpromised_survival(log)
+    yield from describe_unreached_writes(log)
     tested_nodes = _find_tested_nodes(log)
     for role in log.plan.topology.roles:
         cuts = [(node, losses) for node, losses in _list_cuts_of_durable_nodes(log) if node in role.nodes]

@@ -20,6 +20,7 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNC
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import CompoundParameters
+from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.util.units import SECOND
 
@@ -48,11 +49,10 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
-    # These two explain every kind of crash, since some stores give up by an assertion or by SIGSEGV.
+    # These two explain nearly every kind of crash, since some stores give up by an assertion or by SIGSEGV.
     if crash.node in find_corrupted_nodes(log, crash.at_ns):
         return "its files had been damaged"
-    if crash.exposed_to:
-        name = crash.exposed_to[0]
+    if name := next((name for name in crash.exposed_to if _can_exposure_explain(log, name, crash.kind)), None):
         is_fault = any(fault.id == name for fault in log.schedule)  # Otherwise it is the start of a Compose project.
         return f"a fault was set to fail its calls ({name})" if is_fault else FAILED_START
     may_be_deliberate = crash.kind in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT}
@@ -66,6 +66,12 @@ def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
     if not crash.has_served and crash.kind is not CrashKind.MEMORY_ERROR:
         return FAILED_START
     return None
+
+
+def _can_exposure_explain(log: RunLog, fault_id: str, kind: CrashKind) -> bool:
+    """A failed write is an everyday error. A store may give up, but a memory error means that it has mishandled it."""
+    is_failed_write = any(fault.id == fault_id and is_write_fault(fault) for fault in log.schedule)
+    return not is_failed_write or kind is not CrashKind.MEMORY_ERROR
 
 
 def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:

@@ -42,8 +42,9 @@ from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
-from splitbrain.harness.faults.storage.disk import DISK
+from splitbrain.harness.faults.storage.disk import DISK, DISK_ERROR_KINDS
 from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.faults.storage.write_faults import names_write_fault
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
@@ -271,6 +272,9 @@ def _exclude_power_cuts_from_chaos(
     if excluded_types:
         left_out = " and ".join(descriptions[fault_type] for fault_type in excluded_types)
         log_message(f"chaos leaves out {left_out}: with these settings, the store does not promise to survive them")
+    if any(map(names_write_fault, unaimed_names)):  # Naming one of these must not turn on the kinds that cut the power.
+        sync_faults = [f"{DISK.name}:{kind}" for kind in DISK_ERROR_KINDS]
+        excluded_types += [name for name in sync_faults if f"-{name}" not in faults]
     return (*faults, *(f"-{fault_type}" for fault_type in excluded_types))
 
 

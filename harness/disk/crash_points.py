@@ -100,6 +100,11 @@ class CrashPointNamer:
             return None
         return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
 
+    def name_write(self, call: SystemCall, fd: int) -> str | None:
+        """Names a write of any kind to this descriptor, if it is in the data folder. May raise `OSError`."""
+        target = os.readlink(build_proc_fd_path(call, fd))  # noqa: PTH115 - pathlib is slow.
+        return self._crash_point_of_open_file(call, "write", target)
+
     def _crash_point_of_indirect_sync(self, listener: SeccompListener, call: SystemCall) -> str | None:
         """Names an msync or a batch of AIO requests after the first file in the data folder that it syncs."""
         with suppress(OSError, OverflowError, struct.error):

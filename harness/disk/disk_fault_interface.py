@@ -33,6 +33,18 @@ class SyncCounts(msgspec.Struct, frozen=True):
     waiting: int = 0  # The number of syncs that are being delayed right now.
 
 
+@make_struct_decoding_thread_safe
+class WriteCounts(msgspec.Struct, omit_defaults=True):
+    """Counts the calls that wrote to a node's data folder, or needed space there, since `begin_write_errors`."""
+
+    first_call: str = ""  # the first one that failed or was cut short, named as a crash point
+    failed: int = 0
+    short: int = 0
+    failed_aio: int = 0  # of the failed ones
+    missed_aio: int = 0  # writes that could not be failed
+    later: int = 0  # since `end_write_errors`
+
+
 class Ext4Safeguard(enum.StrEnum):
     """A reason why ext4 would probably have kept unsynced data that a simulated power cut has discarded."""
 
@@ -169,6 +181,26 @@ class Disks(Protocol):
         ...
 
     def sync_counts(self, node: str) -> SyncCounts: ...
+
+    def expect_write_errors(self) -> None:
+        """Intercepts the writes of all nodes from their next start on. That also slows their writes to sockets."""
+        ...
+
+    def can_fail_writes(self, node: str) -> bool:
+        """Returns whether the node has started since `expect_write_errors`."""
+        ...
+
+    def begin_write_errors(self, node: str, error: int) -> None:
+        """Makes the node's writes fail with ENOSPC or EIO, as `write_errors.py` describes."""
+        ...
+
+    def end_write_errors(self, node: str) -> None:
+        """Lets writes succeed again, and goes on counting them until `forget_write_errors`."""
+        ...
+
+    def forget_write_errors(self, node: str) -> None: ...
+
+    def write_counts(self, node: str) -> WriteCounts: ...
 
     def take_activity(self, node: str) -> FileActivity:
         """Returns what has happened to the node's files since the last call."""

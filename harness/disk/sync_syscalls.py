@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.disk.sparse_files import END_OF_FILE
-from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path, read_descriptor
+from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path, get_written_fd, read_descriptor
 from splitbrain.harness.process.seccomp import (
     ALL_WRITE_SYSCALLS,
     O_DSYNC,
@@ -82,16 +82,21 @@ def find_data_synced_by_syscall(listener: SeccompListener, call: SystemCall) -> 
             address, length, *_ = call.arguments
             yield from _effects_of_msync(call, address, address + length)
         case "io_submit":
-            _, request_count, array_pointer, *_ = call.arguments
             with listener.open_caller_memory(call) as memory_fd:
-                pointers = os.pread(memory_fd, POINTER.size * min(request_count, MAX_AIO_REQUESTS), array_pointer)
-                for (iocb_pointer,) in POINTER.iter_unpack(pointers):
+                for iocb_pointer in list_iocb_pointers(call, memory_fd):
                     yield from _effects_of_aio_request(call, memory_fd, iocb_pointer)
         case "fallocate" if _is_write_synchronous(call, call.arguments[0], 0):
             fd, _, offset, length, *_ = call.arguments
             yield _effect_of_sync_write(call, fd, offset, length, RWF_SYNC)
         case name if name in ALL_WRITE_SYSCALLS:
             yield from _effects_of_write_call(listener, call)
+
+
+def list_iocb_pointers(call: SystemCall, memory_fd: int) -> list[int]:
+    """Returns the addresses of the requests of an io_submit call."""
+    _, request_count, array_pointer, *_ = call.arguments
+    pointers = os.pread(memory_fd, POINTER.size * min(request_count, MAX_AIO_REQUESTS), array_pointer)
+    return [pointer for (pointer,) in POINTER.iter_unpack(pointers)]
 
 
 def _effects_of_msync(call: SystemCall, start_address: int, end_address: int) -> Iterator[SyncEffect]:
@@ -110,7 +115,7 @@ def _effects_of_msync(call: SystemCall, start_address: int, end_address: int) ->
 
 
 def _effects_of_write_call(listener: SeccompListener, call: SystemCall) -> Iterator[SyncEffect]:
-    fd = call.arguments[2 if call.name in {"splice", "copy_file_range"} else 0]
+    fd = get_written_fd(call)
     rw_flags = call.arguments[5] if call.name == "pwritev2" else 0
     if not _is_write_synchronous(call, fd, rw_flags):
         return

@@ -8,12 +8,14 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from splitbrain.harness.disk.durable_directory_entries import Inode, inode_from_stat_result
+from splitbrain.harness.process.pidfd import copy_descriptor, open_pidfd
 from splitbrain.harness.process.seccomp import SeccompListener, SystemCall
+from splitbrain.harness.stacks.ptrace import read_status
 
 INT_MASK = 0xFFFFFFFF  # The upper half of a 64-bit register that holds an int is undefined.
 AT_FDCWD = -100 & INT_MASK
@@ -27,6 +29,28 @@ def build_proc_fd_path(call: SystemCall, fd: int) -> str:
     if fd == AT_FDCWD:
         return f"/proc/{call.thread_id}/cwd"
     return f"/proc/{call.thread_id}/fd/{fd}"
+
+
+def get_written_fd(call: SystemCall) -> int:
+    """Takes one of `ALL_WRITE_SYSCALLS`."""
+    return call.arguments[2 if call.name in {"splice", "copy_file_range"} else 0]
+
+
+def read_process_id(call: SystemCall) -> int:
+    return int(read_status(call.thread_id)["Tgid"])
+
+
+@contextmanager
+def borrow_descriptor(call: SystemCall, fd: int) -> Iterator[int | None]:
+    """Yields a duplicate of the caller's descriptor, or None if the kernel or a sandbox refuses that."""
+    with ExitStack() as stack:
+        duplicate = None
+        with suppress(OSError):
+            pidfd = open_pidfd(read_process_id(call))
+            stack.callback(os.close, pidfd)
+            duplicate = copy_descriptor(pidfd, fd & INT_MASK)
+            stack.callback(os.close, duplicate)
+        yield duplicate
 
 
 def resolve_path_through_proc(call: SystemCall, directory_fd: int, path: str) -> str:

@@ -24,12 +24,14 @@ from splitbrain.harness.disk.disk_fault_interface import (
     SyncFault,
     TrapSpec,
     TrapState,
+    WriteCounts,
 )
 from splitbrain.harness.process import seccomp_launcher
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import UCRED
 from splitbrain.harness.process.seccomp import (
+    AIO_COMPLETION_SYSCALLS,
     ALL_WRITE_SYSCALLS,
     FILE_CHANGE_SYSCALLS,
     SYNC_SYSCALLS,
@@ -60,6 +62,8 @@ class DiskDaemonClient:
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
+        self._expects_write_errors = False
+        self._nodes_with_failable_writes: set[str] = set()
         # Breakpoints on system calls that were set before a node's first start. They are kept here until the daemon
         # that intercepts the node's calls is running.
         self._pending_traps: dict[str, TrapSpec] = {}
@@ -91,6 +95,9 @@ class DiskDaemonClient:
         syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS | XATTR_SYSCALLS | {"io_uring_setup": None}
         if intercepts_writes:
             syscalls |= ALL_WRITE_SYSCALLS
+        if self._expects_write_errors:
+            syscalls |= ALL_WRITE_SYSCALLS | AIO_COMPLETION_SYSCALLS
+            self._nodes_with_failable_writes.add(node)
         # Sending fails if the node's container has just been killed. That is harmless, so the error is ignored.
         with suppress(ConnectionError):
             launcher_socket.send(serialize_seccomp_filter(syscalls))
@@ -190,6 +197,24 @@ class DiskDaemonClient:
 
     def sync_counts(self, node: str) -> SyncCounts:
         return msgspec.convert(self._call_daemon(node, "sync_counts"), SyncCounts)
+
+    def expect_write_errors(self) -> None:
+        self._expects_write_errors = True
+
+    def can_fail_writes(self, node: str) -> bool:
+        return node in self._nodes_with_failable_writes
+
+    def begin_write_errors(self, node: str, error: int) -> None:
+        self._call_daemon(node, "begin_write_errors", error)
+
+    def end_write_errors(self, node: str) -> None:
+        self._call_daemon(node, "end_write_errors")
+
+    def forget_write_errors(self, node: str) -> None:
+        self._call_daemon(node, "forget_write_errors")
+
+    def write_counts(self, node: str) -> WriteCounts:
+        return msgspec.convert(self._call_daemon(node, "write_counts"), WriteCounts)
 
     def take_activity(self, node: str) -> FileActivity:
         return msgspec.convert(self._call_daemon(node, "take_activity"), FileActivity)

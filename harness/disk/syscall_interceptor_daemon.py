@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from splitbrain.harness.disk.aio_completions import AioCompletions
 from splitbrain.harness.disk.container_volumes import ContainerVolumes, MountTable
 from splitbrain.harness.disk.crash_points import SYSCALL_SIGNATURES, CrashPointNamer
 from splitbrain.harness.disk.disk_fault_interface import (
@@ -29,6 +30,7 @@ from splitbrain.harness.disk.disk_fault_interface import (
     SyncFault,
     TrapSpec,
     TrapState,
+    WriteCounts,
 )
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
 from splitbrain.harness.disk.file_changes import FileChanges
@@ -36,11 +38,15 @@ from splitbrain.harness.disk.sync_syscalls import SyncEffect, SyncKind, find_dat
 from splitbrain.harness.disk.synced_data import DurableState
 from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path
 from splitbrain.harness.disk.syscall_trap import CrashTrap
+from splitbrain.harness.disk.write_errors import WriteErrors
 from splitbrain.harness.process.event_loop import EventLoop, Timer
 from splitbrain.harness.process.fd_limit import raise_open_file_limit
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, UCRED, RpcCall, RpcReply, RpcServer
 from splitbrain.harness.process.seccomp import (
+    AIO_COMPLETION_SYSCALLS,
     ALL_WRITE_SYSCALLS,
+    RWF_DSYNC,
+    RWF_SYNC,
     WRITE_SYSCALLS,
     MemoryAccess,
     SeccompListener,
@@ -93,6 +99,8 @@ class NodeDisk:
         self._activity = FileActivity()
         self._namer = CrashPointNamer(data_folder)
         self._trap = CrashTrap(self._namer, self._handle_untrapped_call)
+        self._aio = AioCompletions()
+        self._write_errors: WriteErrors | None = None
 
     def attach_launcher(
         self, launcher_socket: socket.socket, pending_trap: dict[str, Any] | None, mounts: MountTable | None
@@ -107,6 +115,7 @@ class NodeDisk:
         """
         self._volumes = None if mounts is None else ContainerVolumes(mounts)
         self._namer.set_volumes(self._volumes)
+        self._aio.clear()
         if mounts is not None:  # The node may not name a file before its faults are chosen.
             pid, _, _ = UCRED.unpack(launcher_socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))
             with suppress(OSError):
@@ -148,7 +157,10 @@ class NodeDisk:
         except EOFError:
             self._close_listener(listener)
             return
-        if call is None:
+        if call is None or self._try_fail_write(listener, call):
+            return
+        if self._is_only_for_write_errors(call):
+            listener.continue_call(call)
             return
         with self._catch_tracking_errors():
             self._durable_state.end_sync_write(call.thread_id)
@@ -163,6 +175,28 @@ class NodeDisk:
             self._handle_untrapped_call(listener, call)
         else:
             self._trap.handle_syscall(listener, call)
+
+    def _try_fail_write(self, listener: SeccompListener, call: SystemCall) -> bool:
+        try:
+            if call.name in AIO_COMPLETION_SYSCALLS:
+                return self._aio.try_deliver_events(listener, call)
+            return self._write_errors is not None and self._write_errors.try_fail_call(listener, call)
+        except (OSError, OverflowError, struct.error):
+            return False  # The caller has died, or the kernel will reject the call.
+
+    def _is_only_for_write_errors(self, call: SystemCall) -> bool:
+        """Other faults ignore such calls, and so act alike whether or not write errors are expected."""
+        if call.name not in ALL_WRITE_SYSCALLS:
+            return call.name in AIO_COMPLETION_SYSCALLS
+        is_sync = call.name == "pwritev2" and call.arguments[5] & (RWF_DSYNC | RWF_SYNC)
+        return not (is_sync or self._are_writes_crash_points or self._changes.are_writes_intercepted)
+
+    def _record_short_write(self, listener: SeccompListener, call: SystemCall) -> None:
+        """With O_DSYNC, the written part must survive a later power cut."""
+        with self._catch_tracking_errors():
+            self._durable_state.end_sync_write(call.thread_id)
+            for effect in self._inspect_call(listener, call):
+                self._record_effect(effect, call)
 
     def _close_listener(self, listener: SeccompListener) -> None:
         """Cleans up after a node has exited: forgets its delayed and blocked system calls, and closes its listener."""
@@ -287,6 +321,19 @@ class NodeDisk:
 
     def sync_counts(self) -> SyncCounts:
         return SyncCounts(self._requested_count, self._failed_count, self._delayed_count, len(self._delayed_syncs))
+
+    def begin_write_errors(self, error: int) -> None:
+        self._write_errors = WriteErrors(error, self._namer, self._aio, self._record_short_write)
+
+    def end_write_errors(self) -> None:
+        if self._write_errors:
+            self._write_errors.error = 0
+
+    def forget_write_errors(self) -> None:
+        self._write_errors = None
+
+    def write_counts(self) -> WriteCounts:
+        return self._write_errors.counts if self._write_errors else WriteCounts()
 
     def take_activity(self) -> FileActivity:
         activity, self._activity = self._activity, FileActivity()

@@ -24,7 +24,7 @@ from splitbrain.harness.failures.fault_times import (
     scheduled_start_time_ns,
 )
 from splitbrain.harness.faults.admin.maintenance import MAINTENANCE
-from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.catalog import is_exclusive_fault
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import (
     Crash,
@@ -42,13 +42,9 @@ SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "resta
 """These parameters reduce a `crash` fault to its simplest form: the node crashes once, and then restarts normally."""
 
 
-def is_scripted_fault(fault: Fault) -> bool:
-    return FAULT_TYPES[fault.family].exclusive
-
-
 def has_scripted_faults(scenario: Scenario) -> bool:
     """Returns whether the scenario runs on real nodes and has a multi-step fault, such as a crash at a system call."""
-    return scenario.plan.cluster != "sim" and any(map(is_scripted_fault, scenario.faults))
+    return scenario.plan.cluster != "sim" and any(map(is_exclusive_fault, scenario.faults))
 
 
 def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
@@ -91,7 +87,7 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
     exclusive_ns = sum(
         scheduled_end_time_ns(fault) - scheduled_start_time_ns(fault)
         for fault in all_but_last
-        if is_scripted_fault(fault)
+        if is_exclusive_fault(fault)
     )
     return round(SLOWDOWN_ALLOWANCE * exclusive_ns)
 

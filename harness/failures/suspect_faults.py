@@ -12,10 +12,8 @@ from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.episodes import Episode
 from splitbrain.harness.failures.fault_times import scheduled_end_time_ns, scheduled_start_time_ns
-from splitbrain.harness.failures.scripted_faults import (
-    is_scripted_fault,
-)
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import is_exclusive_fault
 from splitbrain.harness.faults.crashes.records import is_first_start_crash
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import EPISODE_PARAMETER, FORMER_LEADER_PARAMETER, split_round_from_id
@@ -77,7 +75,7 @@ def _is_same_episode(first: Fault, second: Fault) -> bool:
         return True
     if second.id == FINAL_RESTART_ID:  # Whatever did the damage, it showed only after this restart.
         return True
-    if is_scripted_fault(first) or is_scripted_fault(second):
+    if is_exclusive_fault(first) or is_exclusive_fault(second):
         return False
     return max(map(scheduled_start_time_ns, (first, second))) <= min(map(scheduled_end_time_ns, (first, second)))
 
@@ -143,7 +141,7 @@ def _find_start_ns(recorded: RecordedFault) -> int:
 def _apply_recorded_times(fault: Fault, recorded: RecordedFault, violation_ns: int) -> Fault:
     start_ns = _find_start_ns(recorded)
     end_ns = violation_ns if recorded.end_ns is None else recorded.end_ns
-    if is_scripted_fault(fault):
+    if is_exclusive_fault(fault):
         # It may have dragged on once the cluster was broken. The earlier end drops no steps, because a run always lets
         # such a fault finish.
         end_ns = min(end_ns, violation_ns)

@@ -43,6 +43,7 @@ from splitbrain.harness.faults.storage.lie import LYING_FSYNC
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.faults.storage.stall import STALL
+from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_SUMMARIES
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 
 FAULT_TYPES = FaultTypesByName(
@@ -192,12 +193,19 @@ def is_background_fault(fault: Fault) -> bool:
     return FAULT_TYPES[fault.family] is HOLD and fault.kind == RESUME_KIND
 
 
+def is_exclusive_fault(fault: Fault) -> bool:
+    fault_type = FAULT_TYPES[fault.family]
+    return fault_type.exclusive or fault.kind in fault_type.exclusive_kinds
+
+
 def can_faults_overlap(first: Fault, second: Fault) -> bool:
     """A background fault overlaps exactly the faults that it was planned to overlap."""
     if is_background_fault(first) or is_background_fault(second):
         match first.at, first.until, second.at, second.until:
             case int(first_start_ns), int(first_end_ns), int(second_start_ns), int(second_end_ns):
                 return first_start_ns < second_end_ns and second_start_ns < first_end_ns
+    if is_exclusive_fault(first) or is_exclusive_fault(second):
+        return False
     return can_fault_types_overlap(first.family, second.family)
 
 
@@ -232,6 +240,8 @@ def explain_fault(family: str, kind: str) -> str:
     """Says what a fault is meant to do, for readers who do not know its name."""
     if family == COMPOUND.name and kind in COMPOUND_FAULTS:
         return COMPOUND_FAULTS[kind].summary
+    if family == DISK.name and kind in WRITE_FAULT_SUMMARIES:
+        return WRITE_FAULT_SUMMARIES[kind]
     return FAULT_TYPES[family].description
 
 

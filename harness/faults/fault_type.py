@@ -259,6 +259,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes. This is for faults with
     # several steps, such as `crash`. Such a fault ends when its last step is done, not at its planned time.
     exclusive: bool = False
+    exclusive_kinds: tuple[str, ...] = ()  # These are exclusive although their type is not.
     # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)
     # This function returns a fault's short label, which appears in progress lines and in the report's timeline.

@@ -94,6 +94,9 @@ XATTR_SYSCALLS: dict[str, FlagCondition | None] = dict.fromkeys(
 )
 WRITE_SYSCALLS: dict[str, FlagCondition | None] = dict.fromkeys(("write", "writev", "pwrite64", "pwritev"))
 ALL_WRITE_SYSCALLS = WRITE_SYSCALLS | dict.fromkeys(("pwritev2", "sendfile", "splice", "copy_file_range"))
+AIO_COMPLETION_SYSCALLS: dict[str, FlagCondition | None] = dict.fromkeys(
+    ("io_getevents", "io_pgetevents", "io_destroy")
+)
 
 
 def _bpf_load_word(offset: int) -> bytes:
@@ -259,11 +262,17 @@ class SeccompListener:
         """Makes an intercepted call return an errno(3) value without executing it."""
         self._send_response(call, -error_number, 0)
 
-    def _send_response(self, call: SystemCall, error: int, flags: int) -> None:
-        response = SECCOMP_NOTIF_RESP.pack(call.notification_id, 0, error, flags)
-        # The ioctl fails with ENOENT if a signal has interrupted the call or killed the process.
-        with contextlib.suppress(FileNotFoundError):
+    def complete_call(self, call: SystemCall, result: int) -> bool:
+        """Makes an intercepted call return `result` without executing it. Returns False if it no longer waits."""
+        return self._send_response(call, 0, 0, result)
+
+    def _send_response(self, call: SystemCall, error: int, flags: int, result: int = 0) -> bool:
+        response = SECCOMP_NOTIF_RESP.pack(call.notification_id, result, error, flags)
+        try:
             fcntl.ioctl(self.fd, SECCOMP_IOCTL_NOTIF_SEND, response)
+        except FileNotFoundError:  # A signal has interrupted the call or killed the process.
+            return False
+        return True
 
     def close(self) -> None:
         os.close(self.fd)

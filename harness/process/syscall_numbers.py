@@ -39,6 +39,8 @@ X86_64_SYSCALL_NUMBERS = {
     "lremovexattr": 198,
     "fremovexattr": 199,
     "tkill": 200,
+    "io_destroy": 207,
+    "io_getevents": 208,
     "io_submit": 209,
     "openat": 257,
     "mkdirat": 258,
@@ -53,13 +55,16 @@ X86_64_SYSCALL_NUMBERS = {
     "seccomp": 317,
     "copy_file_range": 326,
     "pwritev2": 328,
+    "io_pgetevents": 333,
     "io_uring_setup": 425,
     "openat2": 437,
 }
 
 # The system call numbers are the __NR_* values of asm-generic/unistd.h, which lacks old calls such as open and rename.
 AARCH64_SYSCALL_NUMBERS = {
+    "io_destroy": 1,
     "io_submit": 2,
+    "io_getevents": 4,
     "setxattr": 5,
     "lsetxattr": 6,
     "fsetxattr": 7,
@@ -91,6 +96,7 @@ AARCH64_SYSCALL_NUMBERS = {
     "seccomp": 277,
     "copy_file_range": 285,
     "pwritev2": 287,
+    "io_pgetevents": 292,
     "io_uring_setup": 425,
     "openat2": 437,
 }

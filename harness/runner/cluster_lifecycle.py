@@ -29,6 +29,7 @@ from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
@@ -122,6 +123,7 @@ def run_scenario_on_cluster(
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points, plan.seed)
+        first_start.expects_write_errors = any(map(is_write_fault, log.schedule))
         session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types))
         log.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster

@@ -1,7 +1,7 @@
 """Turns recorded faults into their steps, for the analysis and for reports alike.
 
-Crashes, holds and compound faults record all their steps. Other faults record their kills and power cuts at most, and
-the rest follows from their phases (`inferred.py`).
+Crashes, holds, write faults and compound faults record all their steps. Other faults record their kills and power cuts
+at most, and the rest follows from their phases (`inferred.py`).
 """
 
 from __future__ import annotations

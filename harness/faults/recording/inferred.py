@@ -22,6 +22,7 @@ from splitbrain.harness.faults.step import (
     find_most_affected_nodes,
     format_clause,
 )
+from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_MECHANISM
 from splitbrain.harness.util.text import join_with_and
 
 PARTIAL_PARTITIONS = frozenset({"flapping", "clients-cut"})  # These do not keep the nodes apart throughout.
@@ -37,7 +38,7 @@ def infer_steps(fault: RecordedFault) -> list[FaultStep]:
         return _list_first_start_crashes(fault)
     if fault.phase_time_ns(FaultPhase.INSTALLED) is None:
         return []
-    if fault.phase_evidence(FaultPhase.INSTALLED).get("mechanism") == HOLD_MECHANISM:
+    if fault.phase_evidence(FaultPhase.INSTALLED).get("mechanism") in {HOLD_MECHANISM, WRITE_FAULT_MECHANISM}:
         return []
     steps = _list_installed_steps(fault)
     if fault.phase_time_ns(FaultPhase.NO_EFFECT) is not None and not fault.took_effect:

@@ -8,6 +8,8 @@ When the fault ends, three things happen:
 1. The node is killed, unless it has exited by itself.
 2. Its unsynced writes are removed, because the kernel may discard pages that it failed to write back.
 3. The node is restarted.
+
+`write_faults.py` has the kinds that fail writes, and end without a power cut.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from splitbrain.harness.faults.fault_lifecycle import (
     wait_until_nodes_serve_again,
 )
 from splitbrain.harness.faults.fault_type import (
+    NEEDS_REAL_NODES,
     FaultTimeRanges,
     FaultType,
     NumberParameter,
@@ -40,7 +43,18 @@ from splitbrain.harness.faults.fault_type import (
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.storage.power import check_node_files_readable, mark_all_data_durable
 from splitbrain.harness.faults.storage.records import PowerCutParameters
+from splitbrain.harness.faults.storage.write_faults import (
+    FAILING_WRITES,
+    NO_SPACE,
+    WRITE_FAULT_KINDS,
+    WRITE_FAULT_VARIANTS,
+    is_write_fault,
+    run_write_fault,
+    sample_write_fault,
+)
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.units import SECOND
 
 ERRNO_BY_KIND = {"full": errno.ENOSPC, "failing-sync": errno.EIO}
 DISK_ERROR_KINDS = tuple(ERRNO_BY_KIND)
@@ -48,6 +62,11 @@ DISK_ERROR_TARGETS = ("leader", "one")
 
 
 def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    run = run_write_fault if is_write_fault(lifecycle.fault) else _fail_syncs
+    run(lifecycle, ctx, targets)
+
+
+def _fail_syncs(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Makes all syncs of the target nodes fail until the fault ends. Confirms this by counting the failed syncs."""
     disks, sync_fault = ctx.disks, SyncFault(error=ERRNO_BY_KIND[lifecycle.fault.kind])
     nodes = [ctx.nodes[name] for name in targets.nodes]
@@ -95,6 +114,8 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
 
 
 def _inject_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
+    if is_write_fault(active.fault):
+        raise UsageError(f"disk:{active.fault.kind} {NEEDS_REAL_NODES}")
     for node in active.nodes:
         files = ctx.hosts[node].disk.files
         ctx.down_reasons.setdefault(node, [])
@@ -132,6 +153,8 @@ def _heal_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFaul
 
 
 def _sample_disk_error_variant(kind: str, rng: Random, number: int) -> SampledFault:
+    if kind in WRITE_FAULT_VARIANTS:
+        return sample_write_fault(kind, rng)
     target = "leader" if number == 1 else rng.choice(DISK_ERROR_TARGETS)
     return SampledFault(kind, (target,), {"room": 0})
 
@@ -142,15 +165,19 @@ def _sample_disk_error_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> Sam
 
 
 def _describe_disk_error(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
-    if fault.kind == "full":
+    if fault.kind == FAILING_WRITES:
+        return f"the writes of {format_nodes(nodes)} fail"
+    if fault.kind in {"full", NO_SPACE}:
         return f"the disk of {format_nodes(nodes)} is full"
     return f"the next sync of {format_nodes(nodes)} fails"
 
 
 DISK = FaultType(
     name="disk",
-    description="a disk is full, or its next sync fails",
+    description="a disk is full, or its syncs or writes fail",
     fails_disks=True,
+    exclusive_kinds=WRITE_FAULT_KINDS,
+    long_name_kinds=WRITE_FAULT_VARIANTS,
     real=RealImplementation(
         _run_real_disk_error,
         unsupported_reason=check_node_files_readable,
@@ -167,8 +194,12 @@ DISK = FaultType(
         sample_variant=_sample_disk_error_variant,
         opening_variants=("full",),
         leader_variant="full",
+        opt_in_variants=WRITE_FAULT_VARIANTS,  # Chaos on real nodes includes them anyway.
     ),
     sample_for_chaos=_sample_disk_error_for_chaos,
-    parameters=(NumberParameter("room", 0, 2**62, kind="full"),),
+    parameters=(
+        NumberParameter("room", 0, 2**62, kind="full"),
+        *(NumberParameter("errors_ns", 0, 3600 * SECOND, kind=kind) for kind in WRITE_FAULT_KINDS),
+    ),
     describe_start=_describe_disk_error,
 )

@@ -1,0 +1,26 @@
+"""Says which writes a run's write faults could not fail (`harness/faults/storage/write_faults.py`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.faults.storage.write_faults import NO_WRITE_SEEN, WriteFaultEvidence, is_write_fault
+from splitbrain.harness.util.text import join_with_and
+
+
+def describe_unreached_writes(log: RunLog) -> Iterator[str]:
+    """Yields the caveats of a pass."""
+    fault_ids = {fault.id for fault in log.schedule if is_write_fault(fault)}
+    records = [
+        msgspec.convert(step.evidence, WriteFaultEvidence) for step in log.fault_steps if step.fault in fault_ids
+    ]
+    counts = [each for record in records for each in record.writes.values()]
+    if counts and not any(each.first_call for each in counts):
+        yield f"not tested: write errors, since {NO_WRITE_SEEN}"
+    if paths := sorted({path for record in records for path in record.mapped_files}):
+        yield f"not tested: errors of writes through mmap, which the store uses for {join_with_and(paths)}"
+    if any(each.missed_aio for each in counts) and not any(each.failed_aio for each in counts):
+        yield "not tested: errors of writes through Linux AIO, whose completions were out of Splitbrain's reach"
