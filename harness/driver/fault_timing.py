@@ -23,7 +23,13 @@ from splitbrain.harness.analysis.pass_criteria import has_missing_aimed_fault
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, can_faults_overlap, is_background_fault
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    NODE_KILLING_TYPES,
+    can_faults_overlap,
+    is_background_fault,
+    is_exclusive_fault,
+)
 from splitbrain.harness.faults.crashes.phases import FEW_UPDATES, MANY_UPDATES, MAX_ABSENCE_SECONDS
 from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
@@ -107,7 +113,7 @@ class FaultTiming:
         if not self._paces_faults() or not log.plan.has_leader:
             return None
         fault = log.fault_by_id(fault_id)
-        if FAULT_TYPES[fault.family].exclusive or (absence := find_leader_isolation_period(fault, log)) is None:
+        if is_exclusive_fault(fault) or (absence := find_leader_isolation_period(fault, log)) is None:
             return None
         if absence.replaced_at_ns is None and find_removed_nodes(log.fault_steps):
             return None  # The remaining members may be too few to elect a leader.
@@ -141,9 +147,7 @@ class FaultTiming:
         """
         if not self._cluster_timing.serializes_exclusive_faults:
             return []
-        return [
-            fault for fault in self._log.schedule if fault.id in unrecovered and FAULT_TYPES[fault.family].exclusive
-        ]
+        return [fault for fault in self._log.schedule if fault.id in unrecovered and is_exclusive_fault(fault)]
 
     def _would_overlap_exclusive_fault(
         self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int

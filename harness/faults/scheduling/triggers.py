@@ -23,7 +23,7 @@ import msgspec
 from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
+from splitbrain.harness.faults.catalog import describe_fault, is_exclusive_fault
 from splitbrain.harness.faults.descriptions import describe_trigger
 from splitbrain.harness.faults.scheduling.sequencer import FaultSequencer
 from splitbrain.harness.faults.targets import affected_nodes, resolve_event_dependent_targets
@@ -285,7 +285,7 @@ class FaultScheduler:
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
         # Skip the fault if earlier delays have postponed it so much that it would end too late in the run. A multi-step
         # fault such as `crash` has no fixed end, so it is skipped only if it would start too late.
-        last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
+        last_planned_time = fault.at if is_exclusive_fault(fault) else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)
         self.active_faults[fault.id] = bound_fault
