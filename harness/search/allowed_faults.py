@@ -37,6 +37,8 @@ from splitbrain.harness.faults.scheduling.aims import (
     list_fault_variants_per_role,
 )
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
+from splitbrain.harness.faults.storage.disk import DISK
+from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_VARIANTS, names_write_fault
 from splitbrain.harness.net.request_faults import RequestFaultKind
 from splitbrain.harness.search.fault_conditions import can_give
 from splitbrain.harness.topology import Topology
@@ -99,6 +101,8 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
             del kinds_by_type[HOLD.name]
         elif KILL.name not in excluded:
             kinds_by_type[HOLD.name].append(HOLD_WITH_KILL)
+    if DISK.name in kinds_by_type:
+        kinds_by_type[DISK.name] += _list_write_faults(plan)
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
@@ -122,6 +126,13 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
     for kinds in expand_targeted_and_custom_fault_names(plan, unavailable_types):
         kinds_by_type.setdefault(parse_fault_type_from_name(kinds[0]), []).extend(kinds)
     return {fault_type: kinds for fault_type, kinds in kinds_by_type.items() if kinds}
+
+
+def _list_write_faults(plan: Plan) -> list[str]:
+    names = [f"{DISK.name}:{variant}" for variant in WRITE_FAULT_VARIANTS]
+    if plan.nodes == 1:
+        return [name for name in names if name.endswith("-one")]
+    return [name for name in names if plan.has_leader or not name.endswith("-leader")]
 
 
 def expand_targeted_and_custom_fault_names(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
@@ -179,7 +190,7 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
         fault_type, _, variant = kind.partition(":")
         if kind in plan.faults or fault_type in excluded:
             continue
-        if kind in {f"{CRASH.name}:{MINORITY_VARIANT}", HOLD_WITH_KILL}:
+        if kind in {f"{CRASH.name}:{MINORITY_VARIANT}", HOLD_WITH_KILL} or names_write_fault(kind):
             continue  # Chaos includes these anyway.
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
