@@ -44,6 +44,7 @@ from splitbrain.harness.faults.scheduling.schedule import postpone_faults
 from splitbrain.harness.faults.storage.disk import DISK
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.faults.storage.stall import STALL
+from splitbrain.harness.faults.storage.write_faults import names_write_fault
 from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     excluded_fault_types,
@@ -64,6 +65,9 @@ MIXTURE = "mixture"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
+WRITE_FAULT = "write fault"  # likewise
+FIRST_WRITE_FAULT_SECONDS = 3.0
+WRITE_FAULT_PERIOD_SECONDS = 30.0
 TIME_SHARES = {"compound": 0.42, "crash": 0.32, MIXTURE: 0.15, "request": 0.06, "maintenance": 0.05}
 # Each compound fault reaches a state of its own, so a new search plays them all early. The others catch up afterwards.
 SHARES_WITH_UNTRIED_COMPOUNDS = {"compound": 0.62, "crash": 0.21, MIXTURE: 0.1, "request": 0.04, "maintenance": 0.03}
@@ -199,7 +203,12 @@ class _EpisodePlanner:
         strengths: FaultStrengths,
     ) -> None:
         self._holds = HoldPlanner(plan, search_history, kinds_by_type, self._plan_fault_of_kind)
-        kinds_by_type = self._holds.other_kinds
+        self._write_faults = list(filter(names_write_fault, kinds_by_type.get(DISK.name, ())))
+        kinds_by_type = {
+            name: others
+            for name, kinds in self._holds.other_kinds.items()
+            if (others := [kind for kind in kinds if kind not in self._write_faults])
+        } or self._holds.other_kinds
         self._plan, self._search_history, self._kinds_by_type = plan, search_history, kinds_by_type
         self._rng = Random(f"{plan.seed}/nemesis/search")  # noqa: S311 - not used for security
         self._strengths = strengths
@@ -223,12 +232,16 @@ class _EpisodePlanner:
         faults: list[Fault] = []
         start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
+        write_fault_seconds = FIRST_WRITE_FAULT_SECONDS
         has_faults = bool(self._seconds_used) or self._holds.is_episode_due(planned_seconds)
         while has_faults and planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
             if power_cuts and not faults:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(self._rng.choice(power_cuts), start_ns)]
             elif pending_opt_in_kinds and planned_seconds >= OPT_IN_KINDS_AFTER_SHARE * self._plan.seconds:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_opt_in_kinds.pop(0), start_ns)]
+            elif self._write_faults and planned_seconds >= write_fault_seconds:
+                write_fault_seconds += WRITE_FAULT_PERIOD_SECONDS * self._plan.time_scale
+                episode_type, episode = WRITE_FAULT, [self._plan_write_fault(start_ns)]
             elif kind := self._timer_faults.take_due_kind(planned_seconds):
                 fault = self._timer_faults.prolong(self._plan_fault_of_kind(kind, start_ns), start_ns)
                 episode_type, episode = TIMER_FAULT, [fault]
@@ -241,7 +254,7 @@ class _EpisodePlanner:
             if end_ns > self._plan.faults_end_ns:
                 return faults or self._truncate_episode(episode)
             faults += episode
-            if episode_type in {MIXTURE, HOLDS, REQUEST.name, TIMER_FAULT, READ_ONLY_FAILOVER}:
+            if episode_type in {MIXTURE, HOLDS, REQUEST.name, TIMER_FAULT, READ_ONLY_FAILOVER, WRITE_FAULT}:
                 gap_seconds = AFTERMATH_SECONDS if episode_type == TIMER_FAULT else GAP_AFTER_MIXTURE_SECONDS
                 end_ns += self._to_scaled_ns(gap_seconds)
                 episode_seconds = (end_ns - start_ns) / SECOND
@@ -284,6 +297,11 @@ class _EpisodePlanner:
         types = [name for name in self._kinds_by_type if not attempts[name] and not FAULT_TYPES[name].damages_files]
         compounds = self._kinds_by_type.get(COMPOUND.name, ())
         return types + [COMPOUND.name for kind in compounds if not self._attempts_by_kind[kind]]
+
+    def _plan_write_fault(self, start_ns: int) -> Fault:
+        kind = self._pick_lowest_scoring(self._write_faults, self._attempts_by_kind)
+        fault = self._plan_fault_of_kind(kind, start_ns)
+        return msgspec.structs.replace(fault, parameters={**fault.parameters, OPTIONAL_PARAMETER: True})
 
     def _plan_failover(self, start_ns: int) -> list[Fault]:
         candidates = [name for name in self._kinds_by_type if FAULT_TYPES[name].causes_failover]
