@@ -77,6 +77,9 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
+        overdue = (fault for fault in active.values() if scheduler.is_overdue(fault, now_ns))
+        if self._paces_chaos() and any(self._is_falling_behind(fault, now_ns) for fault in overdue):
+            return True
         # Chaos gets no extra time, so an aimed fault that is put off too long makes the run inconclusive.
         if self._paces_chaos() and self._chaos_pacer.needs_recovery(now_ns) and not has_missing_aimed_fault(log):
             return True
@@ -128,8 +131,9 @@ class FaultTiming:
 
     def _is_falling_behind(self, fault: Fault, now_ns: int) -> bool:
         """Returns whether the cluster serves during a long absence, which has not covered enough updates yet."""
-        installed = self._log.steps_by_phase(fault.id).get(FaultPhase.INSTALLED)
-        if not installed or not fault.parameters.get(LONG_ABSENCE_PARAMETER) or FAULT_TYPES[fault.family].exclusive:
+        if not fault.parameters.get(LONG_ABSENCE_PARAMETER) or is_exclusive_fault(fault):
+            return False
+        if (installed := self._log.steps_by_phase(fault.id).get(FaultPhase.INSTALLED)) is None:
             return False
         missed_updates = sum(at_ns > installed.at for at_ns in self._latest_updates_ns)
         latest_ns = min(installed.at + MAX_ABSENCE_SECONDS * SECOND, self._log.faults_end_ns)

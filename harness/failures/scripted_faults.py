@@ -38,7 +38,14 @@ from splitbrain.harness.util.units import SECOND
 # The extra time that a replay allows for multi-step faults, as a fraction of their original duration.
 SLOWDOWN_ALLOWANCE = 0.5
 LOAD_AFTER_FAULTS_NS = 2 * SECOND
-SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
+SINGLE_CRASH_PARAMETERS: dict[str, Any] = {
+    "again": [],
+    "promote": False,
+    "restart_again": False,
+    "survives": 0,
+    "falls_behind": False,
+    "torn_bytes": 0,
+}
 """These parameters reduce a `crash` fault to its simplest form: the node crashes once, and then restarts normally."""
 
 

@@ -33,6 +33,7 @@ SHORT_OUTAGE_PROBABILITY = 0.3
 LONG_STALL_PROBABILITY = 0.5
 LONG_ABSENCE_PARAMETER = "falls_behind"
 LONG_ABSENCE_PROBABILITY = 0.6
+PEER_RESTART_PROBABILITY = 0.5
 CRASHES_IN_A_ROW = (1, 3, 4, 5, 6)
 # A node that redirects reads is promoted anyway (`harness/driver/promotion.py`). One that forwards them unseen is not.
 PROMOTION_PROBABILITY = 0.25
@@ -54,6 +55,7 @@ class FaultStrengths:
                 failover_seconds=self._failover_seconds,
                 outlasts_failover=chance < LONG_STALL_PROBABILITY,
                 may_stop_clocks=self._may_stop_clocks and COMPOUND_FAULTS[fault.kind].wants_stopped_clocks,
+                restarts_peers=self._rng.random() < PEER_RESTART_PROBABILITY,
             )
             return replace(fault, parameters={**fault.parameters, **msgspec.to_builtins(parameters)})
         if fault.family == STALL.name and chance < LONG_STALL_PROBABILITY:

@@ -21,6 +21,7 @@ class CompoundParameters(msgspec.Struct, frozen=True, omit_defaults=True):
     failover_seconds: float | None = None  # what earlier runs have measured
     outlasts_failover: bool = False  # whether a sync is held beyond the store's timeouts before a power cut
     may_stop_clocks: bool = False
+    restarts_peers: bool = False  # whether the other nodes restart before a node that is far behind returns
 
     @property
     def is_adapted(self) -> bool:
@@ -36,6 +37,6 @@ def find_invalid_compound_parameters(fault: Fault) -> Iterator[InvalidParameter]
     seconds = fault.parameters.get("failover_seconds", 0)
     if type(seconds) not in {int, float} or not 0 <= seconds <= MAX_FAILOVER_SECONDS:
         yield InvalidParameter("failover_seconds", seconds, f"a number from 0 to {MAX_FAILOVER_SECONDS}")
-    for name in ("outlasts_failover", "may_stop_clocks"):
+    for name in ("outlasts_failover", "may_stop_clocks", "restarts_peers"):
         if not isinstance(value := fault.parameters.get(name, False), bool):
             yield InvalidParameter(name, value, "true or false")

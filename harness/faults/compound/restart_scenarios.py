@@ -62,6 +62,10 @@ async def kill_node_again_after_catch_up(script: Script, *, max_absence_seconds:
     slow_links = script.slow_down_links()
     timeout_seconds = max(max_absence_seconds, MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     is_far_behind = await script.wait_for_updates(MISSED_UPDATES, timeout_seconds)
+    if script.parameters.restarts_peers and is_far_behind:
+        # A leader may keep the missing entries in memory, and send those instead. A restart clears its memory.
+        script.undo(slow_links, script.kill(*script.other_nodes(node)))
+        leader = await script.wait_for_leader(script.other_nodes(node))
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
     # Isolate just enough other nodes that no majority exists without the restarted node. The next commit then proves

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from base64 import b64decode
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from splitbrain.harness.adapters.api import Node, NotDone, System
@@ -21,6 +22,7 @@ from splitbrain.harness.adapters.protocol_clients.etcd.messages import (
 )
 from splitbrain.harness.adapters.protocols.administration import SupportsLocalState
 
+TRANSFER_TIMEOUT_SECONDS = 3.0  # If another node wins, etcd never responds.
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 
 
@@ -98,6 +100,7 @@ class BasicOperations(System, SupportsLocalState):
         if status.get("leader") != status["header"]["member_id"] or len(members) == 1:
             return False
         successor = members[(members.index(status["leader"]) + 1) % len(members)]
+        node = replace(node, seconds=min(node.seconds, TRANSFER_TIMEOUT_SECONDS))
         self.call(node, "maintenance/transfer-leadership", {"targetID": successor})
         return True
 
