@@ -100,7 +100,7 @@ def _follow(events: Iterable[Event]) -> tuple[int, bool]:
 
 
 def _iter_crashes(run: Path) -> Iterator[tuple[str, str]]:
-    """Yields the method and the call of each crash. A dead node logs nothing, so this reads what the trap has caught."""
+    """Yields the method and the call of each crash. A dead node logs nothing, so this reads what the trap caught."""
     for path in run.glob("faults.jsonl"):
         for line in map(json.loads, path.read_bytes().splitlines()):
             if line["family"] == "crash" and line["kind"] != "stall" and "point" in line["evidence"]:

@@ -64,7 +64,7 @@ def estimate_rate(searches: Sequence[Search], state: str, prior_count: float = 0
 
 
 def jackknife(pairs: Sequence[Pair], estimate: Callable[[Sequence[Pair]], float]) -> tuple[float, float, float]:
-    """Returns an estimate and its 95 % interval. The unit is a pair, since the runs of a search depend on each other."""
+    """Returns an estimate and its 95 % interval. The unit is a pair, since the runs of a search are dependent."""
     count, value = len(pairs), estimate(pairs)
     partial_values = [estimate([*pairs[:index], *pairs[index + 1 :]]) for index in range(count)]
     margin = float(stats.t.ppf(0.975, count - 1)) * math.sqrt(count - 1) * statistics.pstdev(partial_values)

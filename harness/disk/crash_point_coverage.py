@@ -514,7 +514,9 @@ class CrashCoverage:
         }
         cost_limit = min(reachable_costs.values(), default=None)
         if is_recovery:
-            cost_limit = (cost_limit or 0) + RECOVERY_COST_SLACK
+            # Until a recovery has been watched to its end, cheaper calls than the known ones may follow.
+            is_explored = self._phase_record(phase).exploration_count > 0
+            cost_limit = RECOVERY_COST_SLACK + (cost_limit if cost_limit and is_explored else 0)
         elif cost_limit is None or self._should_explore_phase(phase, cost_limit):
             cheapest_unknown_cost = min(cheapest[call].cost for call in call_kinds)
             cost_limit = max(cheapest_unknown_cost, EXPLORATION_COST_LIMITS.get(phase, 0))
@@ -548,7 +550,7 @@ class CrashCoverage:
         violation_costs = self._record.violation_costs(phase)
         if record.points and all(violation_costs[point] for point in record.points):
             weight *= FAILING_PHASE_WEIGHT_FACTOR
-        count = record.selection_counts.get(fault_kind, 0) + self._draw_fraction(phase)
+        count = record.selection_counts.get(fault_kind, 0) + 0.2 + 0.6 * self._draw_fraction(phase)
         if fault_kind in KILLING_FAULT_KINDS:
             # Otherwise power cuts would go through the same phases as the kills just before them.
             count += sum(record.selection_counts.get(kind, 0) for kind in KILLING_FAULT_KINDS - {fault_kind}) / 2

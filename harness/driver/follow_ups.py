@@ -18,7 +18,8 @@ from splitbrain.harness.util.units import NEVER_NS, SECOND
 MIN_SYNCS = 3
 # These are scaled up for slow stores.
 MAX_WORK_NS = SECOND  # Some nodes never sync.
-INTERVAL_NS = 5 * SECOND  # between two follow-ups of one kind of effect
+# The least time between two follow-ups of one effect. Most new log lines are harmless.
+INTERVALS_NS = {RareEffect.TORN_RECORD: 3 * SECOND, RareEffect.FILE_CALL: 10 * SECOND, RareEffect.LOG_LINE: 15 * SECOND}
 
 
 class _Pending(NamedTuple):
@@ -74,5 +75,5 @@ class FollowUps:
         # A follower's restart costs no election.
         leaders = {log.leader_before(NEVER_NS, role)[1] for role in log.plan.topology.roles_with_leader}
         node, effect = min(allowed, key=lambda each: (each[1] is not RareEffect.TORN_RECORD, each[0] in leaders))
-        self._allowed_from_ns[effect] = now_ns + round(INTERVAL_NS * log.time_scale)
+        self._allowed_from_ns[effect] = now_ns + round(INTERVALS_NS[effect] * log.time_scale)
         return _Pending(node, effect, self._count_syncs(node) + MIN_SYNCS, deadline_ns)

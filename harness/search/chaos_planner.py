@@ -15,7 +15,7 @@ The schedule depends only on the run's settings, its seed, and the record of wha
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from random import Random
@@ -24,22 +24,18 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND
 from splitbrain.harness.faults.crashes.crash import CRASH
-from splitbrain.harness.faults.crashes.records import CrashParameters
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.clock import CLOCK
-from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
-from splitbrain.harness.faults.scheduling.schedule import postpone_faults
 from splitbrain.harness.faults.storage.disk import DISK
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.faults.storage.stall import STALL
@@ -52,7 +48,7 @@ from splitbrain.harness.search.allowed_faults import (
     list_enabled_opt_in_faults,
 )
 from splitbrain.harness.search.fault_strengths import FaultStrengths
-from splitbrain.harness.search.history import FaultKindStats, SearchHistory
+from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
@@ -65,7 +61,7 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.4, "crash": 0.34, MIXTURE: 0.16, WRITE_FAULT: 0.05, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.44, "crash": 0.34, MIXTURE: 0.11, WRITE_FAULT: 0.06, "request": 0.03, "maintenance": 0.02}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.2
@@ -75,6 +71,7 @@ SYNC_FAULT_TYPES = (STALL.name, DISK.name)
 
 FAULTS_PER_MIXTURE = 3
 MEAN_OVERLAP = 2  # of the faults in a mixture, which start and end at different times
+LEADER_AIM_PROBABILITY = 0.5  # Most kinds of kill, pause and partition would leave the leader in place.
 FAILOVER_WITH_REQUESTS_PROBABILITY = 0.4
 # The penalty factor for a fault type that has never had any effect. With a factor of 10, the planner picks that type
 # one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
@@ -279,7 +276,10 @@ class _EpisodePlanner:
         # Any type may come first, since a failover during another fault differs from that fault during a failover.
         preferred = [name for name in candidates if faults and FAULT_TYPES[name].causes_failover != has_failover]
         fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
-        return self._pick_least_tried(self._simple_kinds[fault_type])
+        kinds = self._simple_kinds[fault_type]
+        if FAULT_TYPES[fault_type].causes_failover and self._rng.random() < LEADER_AIM_PROBABILITY:
+            kinds = [kind for kind in kinds if kind.endswith("leader")] or kinds
+        return self._pick_least_tried(kinds)
 
     def _can_join(self, name: str, faults: Sequence[Fault]) -> bool:
         if FAULT_TYPES[name].damages_files and self._planned_count_by_type[name]:

@@ -41,6 +41,7 @@ IDLE_PROBABILITY = 0.3
 IDLE_SECONDS = (0.5, 2.5)
 MIN_RUN_SECONDS_FOR_IDLE = 20.0
 
+RUNS_WITH_ALL_REQUESTS = 4  # A new search reaches many states only once, and each should meet all requests.
 # The chances that a run omits the least and the most tried kind. An adapter's kinds cannot change within a run.
 WORKLOAD_OMISSION_RANGE = (0.0, 0.25)
 ADAPTER_OMISSION_RANGE = (0.15, 0.45)
@@ -59,6 +60,8 @@ def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Co
     kinds = list_optional_requests(plan)
     workload_kinds = [kind for kind in kinds if kind not in plan.adapter_requests]
     adapter_kinds = [kind for kind in kinds if kind in plan.adapter_requests]
+    if search_history.totals.runs < RUNS_WITH_ALL_REQUESTS:
+        workload_kinds = []
     chances = _rate_by_tries(workload_kinds, search_history, *WORKLOAD_OMISSION_RANGE)
     chances |= _rate_by_tries(adapter_kinds, search_history, *ADAPTER_OMISSION_RANGE)
     chances |= dict.fromkeys(plan.kept_requests, 0.0)

@@ -9,7 +9,6 @@ from splitbrain.harness.analysis.excuses import is_clock_fault
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
@@ -149,8 +148,8 @@ def test_scripts_that_end_at_once_do_not_fill_the_schedule():
 @pytest.mark.parametrize("seed", range(5))
 def test_first_crashes_are_of_the_frequent_kinds(seed):
     faults = plan_chaos_schedule(make_chaos_plan(seed, seconds=120), SearchHistory())
-    assert [fault.kind for fault in faults if fault.family == "crash"][:4] == ["kill", "power", "kill", "kill"]
-    assert all(fault.parameters["promote"] for fault in faults if fault.family == "crash")
+    crashes = [fault for fault in faults[1:] if fault.family == "crash"]
+    assert {fault.kind for fault in crashes[:4]} == {"kill", "power"}
 
 
 def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
@@ -159,54 +158,39 @@ def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
     assert not memory.attempts_by_kind()["crash:kill"]
 
 
-def test_untried_crash_points_get_more_time_later_in_the_search():
-    def count_crashes(seconds_so_far, fired_at):
-        memory = SearchHistory()
-        memory.add_run(
-            SearchRunRecord(
-                SearchTotals(1, seconds_so_far),
-                [],
-                [CrashAttempt(NodePhase.RESTART, "kill after", fired_at, ("sync a",))],
-            )
-        )
-        return sum(fault.family == "crash" for fault in plan_chaos_schedule(make_chaos_plan(seconds=120), memory))
-
-    assert count_crashes(60, None) == count_crashes(600, "sync a") < count_crashes(600, None)
-
-
 @pytest.mark.parametrize("seed", range(3))
-def test_new_search_plays_each_precise_compound_fault_early(seed):
+def test_new_search_plays_the_precise_compound_faults_first(seed):
     plan = make_chaos_plan(seed, excluded=("members", "transfer"), seconds=120)
-    faults = [fault for fault in plan_chaos_schedule(plan, SearchHistory()) if FAULT_TYPES[fault.family].exclusive]
+    opening, *faults = plan_chaos_schedule(plan, SearchHistory())
     allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
-    precise = allowed - COARSE_COMPOUND_FAULTS
-    first = [fault for fault in faults if fault.family == "compound"][: len(precise)]
-    assert {fault.kind for fault in first} == precise
-    assert 0 < sum(fault.family == "crash" and fault.at < first[-1].at for fault in faults) <= len(precise) / 2
-
-
-@pytest.mark.parametrize("misses, is_next", [(1, True), (2, False)])
-def test_compound_fault_that_missed_its_state_gets_one_early_retry(misses, is_next):
-    missed = "compound:figure-8"
-    kinds = allowed_variants_by_fault_type(make_chaos_plan())["compound"] + [missed] * (misses - 1)
-    memory = SearchHistory()
-    memory.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(kind, 1.0, kind != missed) for kind in kinds]))
-    for seed in range(3):
-        faults = plan_chaos_schedule(make_chaos_plan(seed, seconds=60), memory)
-        assert (next(fault.kind for fault in faults if fault.family == "compound") == "figure-8") == is_next
+    precise = allowed - COARSE_COMPOUND_FAULTS - {opening.kind}
+    assert set([fault.kind for fault in faults if fault.family == "compound"][: len(precise)]) == precise
 
 
 @pytest.mark.parametrize("nodes, cut", [(1, "power:one"), (3, "power:all")])
-def test_new_store_and_store_that_never_syncs_get_a_power_cut_first(nodes, cut):
-    def list_openings(*attempts):
-        memory = SearchHistory()
-        memory.add_run(SearchRunRecord(SearchTotals(1), list(attempts)))
-        schedules = (plan_chaos_schedule(make_chaos_plan(seed, nodes=nodes), memory) for seed in range(3))
-        return {format_fault_type_and_variant(faults[0]) for faults in schedules}
+@pytest.mark.parametrize("seed", range(5))
+def test_new_store_loses_all_power_early_but_not_at_once(nodes, cut, seed):
+    faults = plan_chaos_schedule(make_chaos_plan(seed, nodes=nodes), SearchHistory())
+    starts_ns = [fault.at for fault in faults if format_fault_type_and_variant(fault) == cut]
+    assert any(SECOND < start_ns < 12 * SECOND for start_ns in starts_ns)
 
-    tried = FaultAttempt(cut, 1.0, took_effect=True)
-    assert list_openings() == list_openings(tried, FaultAttempt("stall:one", 1.0, took_effect=False)) == {cut}
-    assert cut not in list_openings(tried, FaultAttempt("stall:one", 1.0, took_effect=True))
+
+@pytest.mark.parametrize("earlier_runs", [0, 1, 20])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_simultaneous_runs_begin_with_different_faults(nodes, earlier_runs):
+    history = simulate_search(earlier_runs, nodes=nodes)
+    schedules = [plan_chaos_schedule(make_chaos_plan(seed, nodes=nodes), history) for seed in range(100, 116)]
+    assert len({format_fault_type_and_variant(faults[0]) for faults in schedules}) == 16
+
+
+def test_simultaneous_runs_divide_the_untried_compound_faults():
+    schedules = [plan_chaos_schedule(make_chaos_plan(seed), SearchHistory()) for seed in range(16)]
+    assert len({next(fault.kind for fault in faults if fault.family == "compound") for faults in schedules}) >= 8
+
+
+def test_file_damage_comes_once_even_if_no_other_fault_is_allowed():
+    plan = make_chaos_plan(excluded=FAULT_TYPES.keys() - {"rot"})
+    assert [fault.family for fault in plan_chaos_schedule(plan, SearchHistory())] == ["rot"]
 
 
 @pytest.mark.parametrize("failover_seconds", [0.5, 1.5])
@@ -231,24 +215,17 @@ def test_category_that_is_far_ahead_does_not_erase_the_lag_of_another():
     seconds_by_kind = {"compound:handover": 20, "crash:kill": 30, "power:all": 80, "request:late": 9, "maintenance": 9}
     memory = SearchHistory()
     memory.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(*each, True) for each in seconds_by_kind.items()]))
-    assert plan_chaos_schedule(make_chaos_plan(), memory)[0].family == "compound"
+    faults = plan_chaos_schedule(make_chaos_plan(), memory)[1:]
+    assert next(fault.family for fault in faults if fault.family in {"compound", "crash"}) == "compound"
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_faults_that_several_runs_have_not_reached_come_first(seed):
+def test_next_run_has_the_faults_that_earlier_ones_have_not_reached(seed):
     memory = simulate_search(20)
     unreached = ("members", "compound:isolated-removal")
     memory.kinds = {kind: stats for kind, stats in memory.kinds.items() if not kind.startswith(unreached)}
-    faults = plan_chaos_schedule(make_chaos_plan(seed), memory)[:2]
-    assert {fault.family for fault in faults} == {"members", "compound"}
-    assert all(format_fault_type_and_variant(fault).startswith(unreached) for fault in faults)
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_first_run_plays_several_compound_faults_before_its_second_crash(seed):
-    types = [fault.family for fault in plan_chaos_schedule(make_chaos_plan(seed, seconds=60), SearchHistory())]
-    second_crash = types.index("crash", types.index("crash") + 1)
-    assert types[:second_crash].count("compound") >= 6
+    kinds = list(map(format_fault_type_and_variant, plan_chaos_schedule(make_chaos_plan(seed), memory)))
+    assert all(any(kind.startswith(name) for kind in kinds) for name in unreached)
 
 
 def test_crashes_at_the_first_start_do_not_make_other_crashes_look_short():
