@@ -1,7 +1,8 @@
 """Notices signs that a node has done something unusual to its files.
 
-A *rare effect* is a torn record, or a rename, truncation or log line about storage that at most one other process of
-the run has shown. Each start of a node is another process. This only guides the search, and is no evidence of a bug.
+A *rare effect* is a torn record, or a rename, truncation or log line about storage that only one process has shown
+since the last episode, and few in the whole run. Each start of a node is another process. This only guides the search,
+and is no evidence of a bug.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ STORAGE_WORDS = re.compile(
     r"snap|checkpoint|compact|trunc|torn|corrupt|repair|recover|discard|roll\w* ?back|clear|resync|conflict"
 )
 WORD = re.compile(r"\b[a-z]{3,}\b")
-MAX_PROCESSES = 2
+MAX_SIGHTINGS = 4
 WORDS_PER_LINE = 10  # Later ones are mostly details.
 MAX_READ_BYTES = 1 << 16  # The load waits meanwhile.
 
@@ -37,21 +38,24 @@ class RareEffectDetector:
     def take_effects(self) -> list[tuple[str, RareEffect]]:
         """Returns the rare effects since the last call, each with its node, if that is serving."""
         effects, candidates = [], []
+        counts: Counter[str] = Counter()
         for name, node in self._nodes.items():
             for span in node.output.list_spans():
                 lines = set(self._read_new_lines(span))
-                self._counts.update(lines)
+                counts.update(lines)
                 if node.output.is_current(span):
                     candidates += [(name, RareEffect.LOG_LINE, line) for line in lines]
             if self._disks is None:
                 continue
             with suppress(HostError):  # This machine cannot intercept file calls.
                 activity = self._disks.take_activity(name)
-                self._counts.update([*activity.calls, *activity.earlier_calls])
+                counts.update([*activity.calls, *activity.earlier_calls])
                 candidates += [(name, RareEffect.FILE_CALL, call) for call in activity.calls]
                 if activity.was_torn:
                     effects.append((name, RareEffect.TORN_RECORD))
-        effects += [(name, effect) for name, effect, sign in candidates if self._counts[sign] <= MAX_PROCESSES]
+        self._counts += counts
+        rare_signs = {sign for sign, count in counts.items() if count == 1 and self._counts[sign] <= MAX_SIGHTINGS}
+        effects += [(name, effect) for name, effect, sign in candidates if sign in rare_signs]
         return [(name, effect) for name, effect in dict.fromkeys(effects) if self._nodes[name].is_serving]
 
     def count_syncs(self, node: str) -> int:

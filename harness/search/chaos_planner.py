@@ -61,7 +61,7 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.44, "crash": 0.34, MIXTURE: 0.11, WRITE_FAULT: 0.06, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.43, "crash": 0.33, MIXTURE: 0.11, WRITE_FAULT: 0.06, "request": 0.05, "maintenance": 0.02}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.2

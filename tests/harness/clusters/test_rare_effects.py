@@ -34,6 +34,11 @@ def test_effect_is_rare_if_only_one_running_process_has_shown_it(tmp_path):
     activities["n1"] = FileActivity({"truncate log"})
     assert detector.take_effects() == [("n1", RareEffect.FILE_CALL), ("n2", RareEffect.LOG_LINE)]
 
-    write("n1", "Installed snapshot 9 from n2")
-    activities["n2"] = FileActivity({"truncate log"}, was_torn=True)
+    activities["n2"] = FileActivity(was_torn=True)
     assert detector.take_effects() == [("n2", RareEffect.TORN_RECORD)]
+
+    repeats = []
+    for _ in range(5):
+        write("n1", "Installed snapshot 9 from n2")
+        repeats.append(len(detector.take_effects()))
+    assert repeats == [1, 1, 1, 0, 0]

@@ -46,7 +46,33 @@ def test_every_point_is_tried_with_every_method():
     expected = {
         (phase, point, method) for phase, points in POINTS_BY_PHASE.items() for point in points for method in KILLS
     }
-    assert set(simulate_crashes(CrashCoverage(), 4 * len(expected))) >= expected
+    assert set(simulate_crashes(CrashCoverage(), 5 * len(expected))) >= expected
+
+
+def test_seeds_divide_the_untried_crashes_of_one_search_history():
+    points = tuple(f"{call} {file}" for file in "abcd" for call in ("create", "rename", "unlink"))
+    points_by_phase = dict.fromkeys((NodePhase.CATCH_UP, NodePhase.QUORUM, NodePhase.LEADER), points)
+
+    def crash_first(seed):
+        record, coverage = CoverageRecord(), CrashCoverage()
+        for phase in points_by_phase:
+            record.add_attempt(CrashAttempt(phase, KILLS[0], None, points, follow_up=True))
+        coverage.resume_from(record, seed)
+        return simulate_crash_attempt(coverage, points_by_phase)
+
+    assert len(set(map(crash_first, range(16)))) >= 8
+    assert len({crash_first(3) for _ in range(5)}) == 1
+
+
+def test_crashes_in_a_row_move_on_through_an_unknown_recovery():
+    coverage, points, crashes = CrashCoverage(), ("create lock", "truncate log", "sync log"), []
+    for _ in points:
+        choice = coverage.choose_recovery_crash(NodePhase.RESTART, POWER_CUTS)
+        point = next(filter(choice.method_at, points))
+        seen = points[: points.index(point) + 1]
+        coverage.add_attempt(CrashAttempt(choice.phase, choice.method_at(point), point, seen, follow_up=True))
+        crashes.append(point)
+    assert tuple(crashes) == points
 
 
 def test_kills_start_between_file_updates_and_try_each_point_before_a_second_method():
