@@ -70,7 +70,7 @@ METHOD_COSTS = {
 INHERITED_POINT_COST = 2
 # For the calls of a plain start, in a node that is meant to crash while it catches up.
 STARTUP_POINT_COST = 8
-MAX_SEED_COST = 2
+MAX_SEED_COST = 3
 # A recovering node passes most of its calls only once, and a crash costs just one more start. So it crashes at the
 # first call that costs at most this much more than the cheapest, which may never come.
 RECOVERY_COST_SLACK = 3

@@ -318,8 +318,10 @@ class _EpisodePlanner:
 
     def _weighted_attempts_by_type(self) -> Counter[str]:
         attempts: Counter[str] = Counter()
-        for fault_type, kinds in self._simple_kinds.items():
-            attempts[fault_type] = sum(self._attempts_by_kind[kind] for kind in set(kinds))
+        for kind, count in self._attempts_by_kind.items():
+            if not names_write_fault(kind):
+                attempts[parse_fault_type_from_name(kind)] += count
+        for fault_type in attempts:
             stats = self._search_history.stats_of_fault_type(fault_type)
             if stats.attempts and not stats.tries:
                 attempts[fault_type] *= NO_EFFECT_WEIGHT

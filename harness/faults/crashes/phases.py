@@ -137,14 +137,15 @@ class CrashScript:
 
     def _learn_startup_calls(self) -> None:
         """Starts the other nodes and watches one, since a crash that is meant for catching up must skip its calls."""
-        disks, node = self._ctx.disks, self._others[0].name
-        disks.arm_trap(node, TrapSpec(None, frozenset()))
+        disks, node = self._ctx.disks, self._others[0]
+        disks.arm_trap(node.name, TrapSpec(None, frozenset()))
         try:
             self.start_nodes(self._others)
-            self.await_updates(1)
-            calls = disks.trap_state(node).seen
+            self.wait_until(lambda: node.is_serving or node.is_down, STEP_TIMEOUT_SECONDS)
+            self.await_updates(1)  # A store may listen before it has loaded its data.
+            calls = disks.trap_state(node.name).seen
         finally:
-            disks.disarm_trap(node)
+            disks.disarm_trap(node.name)
         self._ctx.crash_coverage.add_attempt(CrashAttempt(NodePhase.RESTART, "", None, calls, follow_up=True))
 
     def start_victim(

@@ -51,7 +51,7 @@ def test_fault_type_that_never_took_effect_is_tried_less_often():
     memory = SearchHistory()
     memory.add_run(SearchRunRecord(SearchTotals(runs=1), [FaultAttempt("stall", 12.0, took_effect=False)]))
     faults = plan_chaos_schedule(make_chaos_plan(nodes=1, excluded=("crash", "request"), seconds=20.0), memory)
-    counts = Counter(fault.family for fault in faults[1:])
+    counts = Counter(fault.family for fault in faults)
     assert (counts["stall"], counts["slow"] > 1) == (0, True)
 
 

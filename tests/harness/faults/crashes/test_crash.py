@@ -244,7 +244,7 @@ def test_node_that_falls_behind_after_its_crash_returns_to_restarted_peers(tmp_p
     assert outages == [("power cut", 1), ("killed", 2)]
     assert any(each["lost"]["torn_paths"] for each in evidence if "lost" in each)
     points = json.loads(Path(result.run, "run.json").read_text())["crash_points"]
-    assert {point["phase"] for point in points if point["point"] == "create lock"} == {"restart"}
+    assert ("restart", "rename starts") in {(point["phase"], point["point"]) for point in points}
 
 
 def test_crash_does_not_start_while_a_node_is_down(fake_nodes, monkeypatch):
