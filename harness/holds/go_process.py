@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import stat
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -30,14 +32,18 @@ class GoProcessFinder:
         self._lock = threading.Lock()
 
     def find_server(self, pids: Collection[int]) -> GoProcess:
-        """Returns the process with the most sockets. Raises `UnsupportedProgramError` unless it has places.
+        """Returns the process with the most sockets, or else the program that it wraps.
 
-        No other process will do: holds in an exporter or a wrapper would test nothing of the store.
+        Raises `UnsupportedProgramError` if neither has places. No other process will do: holds in an exporter would
+        test nothing of the store.
         """
         socket_counts = {pid: _count_sockets(pid) for pid in pids}
         most_sockets = max(socket_counts.values(), default=0)
+        newest_first = sorted(pids, reverse=True)
+        servers = [pid for pid in newest_first if socket_counts[pid] == most_sockets]
+        wrapped = (pid for server in servers for pid in _select_wrapped(server, newest_first))
         reasons = []
-        for pid in sorted((pid for pid in pids if socket_counts[pid] == most_sockets), reverse=True):
+        for pid in chain(servers, wrapped):
             try:
                 return self._inspect(pid)
             except (FileNotFoundError, ProcessLookupError):
@@ -66,9 +72,22 @@ class GoProcessFinder:
 
 
 def _count_sockets(pid: int) -> int:
-    count = 0
+    return sum(target.startswith("socket:") for target, _ in _iter_open_files(pid))
+
+
+def _select_wrapped(wrapper: int, pids: Collection[int]) -> Iterator[int]:
+    """Yields the processes whose standard input the wrapper writes, and whose standard output it reads."""
+    pipe_ends = {(target, writes) for target, writes in _iter_open_files(wrapper) if target.startswith("pipe:")}
+    for pid in pids:
+        with suppress(OSError):
+            stdin, stdout = (Path(f"/proc/{pid}/fd/{fd}").readlink().name for fd in (0, 1))
+            if {(stdin, True), (stdout, False)} <= pipe_ends:
+                yield pid
+
+
+def _iter_open_files(pid: int) -> Iterator[tuple[str, bool]]:
+    """Yields each file's name, and whether it is open for writing."""
     with suppress(OSError):
         for link in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(OSError):
-                count += link.readlink().name.startswith("socket:")
-    return count
+                yield link.readlink().name, bool(link.lstat().st_mode & stat.S_IWUSR)

@@ -1,7 +1,8 @@
 """Finds the places of a Go program by decoding its instructions.
 
 Each function is decoded from its entry, because a breakpoint inside an instruction would break a correct store. Calls
-alone would not do: Go inlines the fast paths of its locks, which leaves only an atomic instruction.
+alone would not do: Go inlines the fast paths of its locks, which leaves only an atomic instruction. An atomic
+load is a plain move, so the window between a load and a store can only be found from the store.
 """
 
 import re
@@ -9,6 +10,7 @@ import struct
 from typing import BinaryIO, NamedTuple
 
 from iced_x86 import Decoder, Instruction, Mnemonic, OpKind
+from msgspec.structs import replace
 
 from splitbrain.harness.holds.elf_image import ElfImage
 from splitbrain.harness.holds.go_table import Function, GoTable, Source
@@ -25,12 +27,14 @@ class _Sides(NamedTuple):
     after: PlaceKind | None = None
 
 
+_AROUND_STORE = _Sides(PlaceKind.BEFORE_STORE, PlaceKind.AFTER_ATOMIC)
+_ATOMIC_TYPES = r"(sync/atomic\.\(\*Value\)|sync\.\(\*Map\)|internal/sync\.\(\*HashTrieMap\[.*\]\))"
 _CALLEES = {
     r"sync\.\(\*(RW)?Mutex\)\.(Try)?R?Lock": _Sides(before=PlaceKind.BEFORE_LOCK),
     # Only the slow path wakes a goroutine that already waits for the lock.
     r"(internal/)?sync\.\(\*(RW)?Mutex\)\.(R?Unlock|unlockSlow|rUnlockSlow)": _Sides(after=PlaceKind.AFTER_UNLOCK),
-    r"(sync/atomic\.\(\*Value\)|sync\.\(\*Map\)|internal/sync\.\(\*HashTrieMap\[.*\]\))"
-    r"\.(Load|Store|Swap|Delete|Compare)\w*|sync/atomic\.\w+Pointer": _Sides(after=PlaceKind.AFTER_ATOMIC),
+    rf"{_ATOMIC_TYPES}\.Load|sync/atomic\.LoadPointer": _Sides(after=PlaceKind.AFTER_ATOMIC),
+    rf"{_ATOMIC_TYPES}\.(Load\w|Store|Swap|Delete|Compare)\w*|sync/atomic\.\w+Pointer": _AROUND_STORE,
     r"runtime\.(chansend1|selectnbsend|closechan|selectgo)": _Sides(PlaceKind.BEFORE_CHANNEL, PlaceKind.AFTER_CHANNEL),
     r"runtime\.(chanrecv[12]|selectnbrecv2?)": _Sides(after=PlaceKind.AFTER_CHANNEL),
     r"sync\.\(\*\w+\)\.(Wait|Add|Done|Go|Signal|Broadcast|Put)"
@@ -78,16 +82,17 @@ class _Scanner:
             elif mnemonic == Mnemonic.CMPXCHG:
                 sides = _Sides(before=PlaceKind.BEFORE_ATOMIC)
             elif instruction.has_lock_prefix or (mnemonic == Mnemonic.XCHG and instruction.op0_kind == OpKind.MEMORY):
-                sides = _Sides(after=PlaceKind.AFTER_ATOMIC)
+                sides = _AROUND_STORE
             else:
                 continue
             if sides is not None:
                 found.append((instruction, sides))
-        places = [Place(function.name, 0, entry.file, entry.line, PlaceKind.ENTRY)]
+        places = {0: Place(function.name, 0, entry.file, entry.line, PlaceKind.ENTRY)}
         inlined_calls = self._classify_inlined_calls(function) if found else {}
         for instruction, sides in found:
-            places += self._list_places_around(function, instruction, sides, inlined_calls)
-        return [place for place in places if place.offset < len(code) and code[place.offset] != _INT3]
+            for place in self._list_places_around(function, instruction, sides, inlined_calls):
+                places[place.offset] = _merge_places(places.get(place.offset), place)
+        return [place for place in places.values() if place.offset < len(code) and code[place.offset] != _INT3]
 
     def _classify_inlined_calls(self, function: Function) -> dict[Source, _Sides]:
         """Some compilers attribute the atomic instruction of an inlined `Lock` to the line that calls it."""
@@ -113,6 +118,15 @@ class _Scanner:
             for at, kind in ((offset, sides.before), (offset + instruction.len, sides.after))
             if kind is not None
         ]
+
+
+def _merge_places(earlier: Place | None, later: Place) -> Place:
+    """Names an instruction that is a place for two reasons. Scenarios of release 1.1 know no place before a store."""
+    if earlier is None or later.kind is not PlaceKind.BEFORE_STORE:
+        return later
+    if earlier.kind is PlaceKind.ENTRY:  # A mere entry is held only for kills.
+        return replace(earlier, kind=later.kind)
+    return earlier
 
 
 def _classify_callee(name: str) -> _Sides | None:

@@ -31,6 +31,7 @@ class PlaceKind(StrEnum):
     BEFORE_LOCK = "before-lock"
     AFTER_UNLOCK = "after-unlock"
     BEFORE_ATOMIC = "before-atomic"
+    BEFORE_STORE = "before-store"  # an atomic one, which may rest on an outdated load
     AFTER_ATOMIC = "after-atomic"
     BEFORE_CHANNEL = "before-channel"
     AFTER_CHANNEL = "after-channel"
@@ -71,5 +72,10 @@ def find_again(stored: Place, places: Collection[Place]) -> list[Place]:
     """
     function = stored.declared_function
     related = {each for each in places if each.function.startswith(function) and each.declared_function == function}
-    same = {each for each in related if (each.key, each.line, each.kind) == (stored.key, stored.line, stored.kind)}
+    same = {each for each in related if _identify(each) == _identify(stored)}
     return sorted(same or related)
+
+
+def _identify(place: Place) -> tuple[str, int, PlaceKind]:
+    """Release 1.1 called a function's first instruction its entry, even if that is an atomic store."""
+    return place.key, place.line, place.kind if place.offset else PlaceKind.ENTRY

@@ -31,7 +31,7 @@ type Store struct {
 //go:noinline
 func (s *Store) Apply(index uint64) { // entry
     s.lock.Lock() // before-lock
-    s.publish(index) // after-atomic
+    s.publish(index) // before-store after-atomic
     s.lock.Unlock() // after-unlock
     s.readers.RLock() // before-lock
     s.Done <- Send(s.Done, 1) // before-channel after-channel
@@ -119,6 +119,22 @@ def test_place_is_found_again_after_a_rebuild_unless_its_function_is_gone(tmp_pa
     found = find_again(stored, list_places(build(tmp_path, store=changed)).values())
     assert list_lines(found) == list_expected_lines(changed)
     assert find_again(replace(stored, function=APPLY[:-1]), places) == []
+
+
+def test_each_store_has_a_place_before_it_and_places_of_release_1_1_stay(tmp_path):
+    store = STORE.replace("    withData()", "    Set(&s.applied, 1, 2); Publish(new(atomic.Value))")
+    store += """
+//go:noinline
+func Set(to *uint64, a, b uint64) { atomic.StoreUint64(to, a); atomic.StoreUint64(to, b) }
+
+//go:noinline
+func Publish(to *atomic.Value) { to.Store(1) }
+"""
+    places = sorted(list_places(build(tmp_path, store=store)).values())
+    first, between, _ = (place for place in places if place.function.endswith(".Set"))
+    assert (first.offset, first.kind, between.kind) == (0, PlaceKind.BEFORE_STORE, PlaceKind.AFTER_ATOMIC)
+    assert find_again(replace(first, kind=PlaceKind.ENTRY), places) == [first]
+    assert PlaceKind.BEFORE_STORE in {place.kind for place in places if place.function.endswith(".Publish")}
 
 
 def test_place_is_found_again_in_a_build_from_another_folder():

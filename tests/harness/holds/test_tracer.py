@@ -250,9 +250,14 @@ def test_trap_just_before_detaching_never_reaches_the_program(program: Program, 
     program.await_progress()
 
 
+def test_program_behind_a_wrapper_is_held_but_not_the_helper_of_a_server(program: Program) -> None:
+    with socket.socket() as listener:
+        assert program.tracer.processes.find_server([os.getpid(), program.pid]).pid == program.pid
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[listener.fileno()]) as server:
+            assert "not a Go program" in str(program.tracer.unsupported_reason([server.pid, program.pid]))
+
+
 def test_reasons_why_holds_are_unsupported(program: Program, tmp_path: Path) -> None:
-    with socket.socket():  # Now this process looks like the server, and the Go program like its helper.
-        assert "not a Go program" in str(program.tracer.unsupported_reason([os.getpid(), program.pid]))
     assert "not visible" in str(program.tracer.unsupported_reason([]))
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as wrapper:
         assert program.tracer.unsupported_reason([wrapper.pid, program.pid]) is None
