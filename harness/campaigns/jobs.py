@@ -72,8 +72,9 @@ class Job(msgspec.Struct, frozen=True):
     is_rerun: bool = False
     scenario: str = ""  # The path of a scenario file to run, or "" to generate a scenario from the plan.
     # Which faults earlier runs have tried, so that this run can prefer other faults. A local run reads this from the
-    # results folder. A remote worker has no access to that folder, so the job carries a copy.
-    memory: SearchHistory | None = None
+    # results folder. A remote worker has no access to that folder, so the job carries copies, by type of
+    # cluster and number of nodes.
+    search_histories: tuple[tuple[str, int, SearchHistory], ...] = ()
     secrets: dict[str, str] = {}  # For a remote worker, the environment variables that the settings refer to.
     known: tuple[Failure, ...] = ()  # Chaos avoids their conditions in most runs.
     expected: tuple[str, ...] = ()  # the signatures of the store's violations so far

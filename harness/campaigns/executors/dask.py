@@ -15,7 +15,8 @@ import sys
 import tempfile
 import time
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -33,11 +34,14 @@ from splitbrain.harness.campaigns.executors.local_process_pool import (
     make_failed_job_result,
 )
 from splitbrain.harness.campaigns.jobs import Job, JobResult
+from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.node_counts import MAX_NODES
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
+from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.secrets.references import require_secrets
 
@@ -102,16 +106,18 @@ class DaskPool(WorkerPool):
             )
         return is_missing
 
-    def has_capacity_for(self, _job: Job) -> bool:
-        return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
+    def has_capacity_for(self, job: Job) -> bool:
+        # While a job waited in the queue, its copy of the search history would miss a whole round of runs.
+        jobs_per_thread = 1 if should_track_faults_across_runs(job.plan) else JOBS_PER_THREAD
+        return len(self._jobs_by_future) < max(1, jobs_per_thread * self.count_threads())
 
     def submit_job(self, job: Job) -> None:
-        memory = history_file.load_tried_fault_counts(job.plan) if should_track_faults_across_runs(job.plan) else None
+        histories = tuple(_load_search_histories(job.plan)) if should_track_faults_across_runs(job.plan) else ()
         future = self._client.submit(
             dask_task.run_job_on_worker,
             self._source_future,
             self._source_digest,
-            msgspec.json.encode(replace(job, memory=memory, secrets=require_secrets(job.plan.options))),
+            msgspec.json.encode(replace(job, search_histories=histories, secrets=require_secrets(job.plan.options))),
             compute_job_timeout_seconds(job, self._timeout_seconds),
             # Without pure=False, Dask would merge this job with an identical job from another campaign.
             pure=False,
@@ -158,6 +164,8 @@ class DaskPool(WorkerPool):
         If this fails, a message is printed, and the run's result is not affected.
         """
         try:
+            fitted = read_stored_run(run_folder / "run.json").plan
+            plan = replace(plan, cluster=fitted.cluster, nodes=fitted.nodes)
             history_file.add_remote_run_to_tried_fault_counts(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
             self._log_message(f"later runs will not know what {run_folder.name} has tried: {error}")
@@ -187,6 +195,14 @@ class DaskPool(WorkerPool):
 
     def close(self) -> None:
         self._client.close()
+
+
+def _load_search_histories(plan: Plan) -> Iterator[tuple[str, int, SearchHistory]]:
+    """Yields all that the run may need: on the worker, roles may change its nodes, and a Compose file its cluster."""
+    for cluster, nodes in product({plan.cluster, "docker"}, range(1, MAX_NODES + 1)):
+        fitted = replace(plan, cluster=cluster, nodes=nodes)
+        if history_file.tried_fault_counts_path(fitted).is_file():
+            yield cluster, nodes, history_file.load_tried_fault_counts(fitted)
 
 
 def _unpack_run_folder(folder_zip: bytes, campaign_folder: Path) -> Path:

@@ -28,8 +28,8 @@ def main() -> None:
         job = msgspec.json.decode(job_json, type=Job)
         job = replace(job, plan=replace(job.plan, out=folder.decode().strip()))
         os.environ.update(job.secrets)
-        if job.memory is not None:
-            history_file.save_tried_fault_counts(job.plan, job.memory)
+        for cluster, nodes, history in job.search_histories:
+            history_file.save_tried_fault_counts(replace(job.plan, cluster=cluster, nodes=nodes), history)
         result_pipe.write(msgspec.json.encode(run_job(job)) + b"\n")
         result_pipe.flush()
 

@@ -30,12 +30,16 @@ from splitbrain.harness.campaigns.jobs import (
 )
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run import prepare_plan_adapter
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.history import SearchRunRecord, SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.inline_pool import InlinePool
 from tests.support.raftnode.loopback_cluster import find_free_ports
+from tests.support.source_tree import ROOT
 
 SIMULATED_CAMPAIGN = Campaign(
     "many", (Matrix(seeds="1..60", block=5, clusters=("sim",), faults=("chaos",), builds=("bug:quorum-half",)),)
@@ -225,3 +229,26 @@ def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_fold
     memory = history_file.load_tried_fault_counts(plan)
     assert memory.totals == result.record.coverage.so_far
     assert memory.kinds
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_simultaneous_runs_of_a_store_with_roles_share_the_search_history(tmp_path: Path) -> None:
+    adapter = str(ROOT / "tests/support/harness/tiered_store/adapter.py")
+    plan = Plan(system=adapter, faults=("chaos",), seconds=10, out=str(tmp_path), skip_adapter_check=True)
+    prepared = prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
+    fitted = fit_plan_to_adapter(plan, prepared.capabilities)
+    assert fitted.nodes != plan.nodes
+    history_file.add_run_to_tried_fault_counts(fitted, SearchRunRecord(SearchTotals(runs=41), []))
+    jobs = [Job(0, seed, replace(plan, seed=seed), (seed,)) for seed in range(3)]
+    with (
+        start_in_process_dask_cluster(2, {"local": 2}) as cluster,
+        closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,
+    ):
+        pool.submit_job(jobs[0])
+        pool.submit_job(jobs[1])
+        would_queue = pool.has_capacity_for(jobs[2])
+        results = wait_for_all_results(pool)
+    assert [result.record.coverage.so_far.runs for result in results] == [42, 42]
+    assert history_file.load_tried_fault_counts(fitted).totals.runs == 43
+    assert not would_queue
