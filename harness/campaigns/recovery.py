@@ -117,15 +117,29 @@ def recover_runs_missing_from_journal(
         job = _find_job_of_run(cells, stored)
         if job is None or job.key in skip or only not in {None, job.key}:
             continue
-        record: RunResult | None
-        if stored.outcome in list(Outcome) and stored.reasons:
-            record = stored.to_run_result(path.parent)
-        else:
-            record = _find_violation_in_partial_history(path.parent, stored, progress)
-        if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
-            continue
-        progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.headline}")
-        yield JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
+        if record := _recover_result(path.parent, stored, progress):
+            yield JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
+
+
+def recover_killed_run(plan: Plan, since_unix_seconds: float, progress: ProgressReporter) -> RunResult | None:
+    """Does the same for one run outside a campaign, whose folder lies among those of earlier commands."""
+    for path in Path(plan.out, plan.name).absolute().glob(f"*-{plan.seed}/run.json"):
+        stored = try_read_stored_run(path)
+        if stored and stored.plan.target_name == plan.target_name and path.stat().st_mtime >= since_unix_seconds:
+            return _recover_result(path.parent, stored, progress)
+    return None
+
+
+def _recover_result(folder: Path, stored: StoredRun, progress: ProgressReporter) -> RunResult | None:
+    record: RunResult | None
+    if stored.outcome in list(Outcome) and stored.reasons:
+        record = stored.to_run_result(folder)
+    else:
+        record = _find_violation_in_partial_history(folder, stored, progress)
+    if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
+        return None
+    progress.print_message(f"{folder.name} was interrupted: {record.outcome}: {record.headline}")
+    return record
 
 
 def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
@@ -154,7 +168,7 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
         run = read_run(folder)
         log = read_run_log(folder) if (folder / RUN_LOG_FILE).exists() else _rebuild_run_log(run, stored.plan)
     except (msgspec.DecodeError, UsageError) as error:
-        progress.print_message(f"its history is damaged ({error}): running it again")
+        progress.print_message(f"its history is damaged ({error})")
         return None
     analysis = analyze_run(log)
     if analysis.outcome != Outcome.VIOLATION:

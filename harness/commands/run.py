@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 import sys
 from collections.abc import Collection
@@ -16,6 +17,8 @@ from rich.markup import escape
 from splitbrain.harness.adapters.clients.results import OPENING_BALANCE
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.commands.parallel_series import ParallelSeries
 from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
@@ -29,6 +32,7 @@ from splitbrain.harness.commands.run_options import (
     ConsistencyOption,
     FaultsOption,
     FolderNameOption,
+    JobsOption,
     KeepGoingOption,
     NodeAddressesOption,
     NodesOption,
@@ -58,7 +62,7 @@ from splitbrain.harness.commands.run_output import (
     print_run_result,
     print_simulator_coverage,
 )
-from splitbrain.harness.commands.seed_series import run_seeds_sequentially
+from splitbrain.harness.commands.seed_series import SeedSeries, run_seeds_sequentially
 from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
@@ -73,6 +77,8 @@ from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.load_variation import NONE
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import (
+    EXTERNAL_CLUSTER,
+    EXTERNAL_CLUSTER_OPTION,
     MAX_SEEDS,
     Plan,
     copy_plan_with_workloads,
@@ -86,6 +92,7 @@ from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.revision_simulator import (
     is_build_from_other_git_revision,
@@ -93,6 +100,7 @@ from splitbrain.harness.runner.revision_simulator import (
 )
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.series import RunSeries
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
@@ -111,7 +119,7 @@ Examples:
   splitbrain run
   splitbrain run --system my_store.py --nodes 3 --faults partition
   splitbrain run --system my_store.py --faults chaos --budget 10m
-  splitbrain run --system my_store.py --faults chaos --budget 6h --keep-going
+  splitbrain run --system my_store.py --faults chaos --budget 6h --keep-going --jobs 8
   splitbrain run --build bug:read-without-quorum --seeds 1..10
   splitbrain run --cluster docker --faults partition,kill,pause --time 60
   splitbrain run --cluster sim --faults chaos --seeds 1..100000 --budget 60
@@ -145,6 +153,7 @@ def run_store_test(
     other_build: OtherBuildOption = "",
     seeds: SeedsOption = None,
     budget: BudgetOption = None,
+    jobs: JobsOption = 1,
     keep_going: KeepGoingOption = False,
     skip_experiments: SkipExperimentsOption = False,
     situations: SituationsOption = False,
@@ -157,7 +166,7 @@ def run_store_test(
 ) -> None:
     if story:
         _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
-    _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule)
+    _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule, jobs)
     budget_seconds = parse_budget_seconds(budget)
     node_counts = parse_node_counts(nodes)
     plan = Plan(
@@ -188,9 +197,8 @@ def run_store_test(
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
     if plan.cluster == "sim":
         _search_seeds_and_exit(plan, seed_range, budget_seconds, json=json, list_probes=situations)
-    _run_series_and_exit(
-        plan, seed_range, budget_seconds, context.obj, json=json, keep_going=keep_going, experiment=not skip_experiments
-    )
+    runs = RunSeries(budget_seconds or math.inf, keep_interrupted=True, start_seconds=context.obj)
+    _run_series_and_exit(SeedSeries(runs, plan, seed_range, jobs, keep_going, not skip_experiments), json=json)
 
 
 def _complete_plan(
@@ -208,7 +216,9 @@ def _complete_plan(
     return validate_plan(resolve_plan(plan))
 
 
-def _reject_conflicting_options(given: Collection[str], cluster: str, schedule: str) -> None:
+def _reject_conflicting_options(given: Collection[str], cluster: str, schedule: str, jobs: int) -> None:
+    if jobs > 1:
+        _require_independent_runs(cluster, is_series="seeds" in given or "budget" in given)
     if "seed" in given and "seeds" in given:
         raise UsageError("--seed and --seeds cannot be combined: give one of the two")
     if schedule and "faults" in given:
@@ -217,6 +227,15 @@ def _reject_conflicting_options(given: Collection[str], cluster: str, schedule: 
         raise UsageError("--keep-going needs more than one run: add --budget or --seeds")
     if "keep_going" in given and cluster == "sim":
         raise UsageError(f"--keep-going is for real nodes; in the simulator, use `{PROGRAM} campaign`")
+
+
+def _require_independent_runs(cluster: str, *, is_series: bool) -> None:
+    if cluster in {EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION}:
+        raise UsageError("--jobs needs a cluster for each run, but all would share the external one: leave it out")
+    if cluster == "sim":
+        raise UsageError("--jobs is for real nodes, and the simulator's search already uses all cores: leave it out")
+    if not is_series:
+        raise UsageError("--jobs needs more than one run: add --budget or --seeds")
 
 
 def _run_once_and_exit(plan: Plan, *, json: bool, with_properties: bool) -> NoReturn:
@@ -251,34 +270,28 @@ def _run_bank_demo_and_exit(given_options: Collection[str], workload: str, *, js
     raise typer.Exit
 
 
-def _run_series_and_exit(
-    plan: Plan,
-    seeds: range,
-    budget_seconds: float | None,
-    start_seconds: float | None,
-    *,
-    json: bool,
-    keep_going: bool,
-    experiment: bool,
-) -> NoReturn:
-    """Runs one seed after the other on real nodes."""
-    with_passes = budget_seconds is None and not keep_going
-    after_run = None if json else partial(print_latest_run, with_passes=with_passes)
-    records = run_seeds_sequentially(
-        plan,
-        seeds,
-        budget_seconds,
-        keep_going=keep_going,
-        with_experiments=experiment,
-        after_run=after_run,
-        start_seconds=start_seconds,
-    )
+def _run_series_and_exit(series: SeedSeries, *, json: bool) -> NoReturn:
+    """Runs many seeds on real nodes."""
+    with_passes = not series.has_budget and not series.keep_going
+    series.after_run = None if json else partial(print_latest_run, with_passes=with_passes)
+    try:
+        if series.jobs == 1:
+            with FORK_SERVER.keep_alive():
+                run_seeds_sequentially(series)
+        else:
+            ParallelSeries(series).run_seeds()
+    except (KeyboardInterrupt, ClusterError, UsageError, ResultsWriteError, OSError) as error:
+        # This must neither hide a violation nor look like a pass.
+        if not series.has_violation:
+            raise
+        make_progress_reporter().print_message(f"the search has ended early: {str(error) or 'interrupted'}")
+    records = series.runs.results
     outcome = worst_outcome(record.outcome for record in records)
     if json:
         print_json({"outcome": outcome, "runs": records, "groups": summarize_groups(records)})
     else:
         print_results_of_runs(records, has_printed_passes=with_passes)
-    if outcome == Outcome.VIOLATION and budget_seconds is not None and not (keep_going or json):
+    if outcome == Outcome.VIOLATION and series.has_budget and not (series.keep_going or json):
         print_plain("To look for further bugs after a violation, add --keep-going.")
     raise typer.Exit(exit_status_for_runs(records))
 

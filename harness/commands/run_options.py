@@ -144,6 +144,14 @@ BudgetOption = Annotated[
         help="Start new runs until the first violation or this time limit: 90 (seconds), 10m or 6h.",
     ),
 ]
+JobsOption = Annotated[
+    int,
+    typer.Option(
+        min=1,
+        metavar="N",
+        help="With --seeds or --budget on local or Docker nodes: how many runs to make at the same time.",
+    ),
+]
 KeepGoingOption = Annotated[
     bool,
     typer.Option(

@@ -1,16 +1,18 @@
-"""Runs one seed after another on real nodes, for `run --seeds` and `run --budget`."""
+"""Decides which runs and experiments `run --seeds` and `run --budget` make on real nodes, and for how long."""
 
 from __future__ import annotations
 
 import math
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial
+from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import fmean
 
 from msgspec.structs import replace
 
+from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
+from splitbrain.harness.commands.idle_cores import advise_on_idle_cores, read_cpu_ticks
 from splitbrain.harness.commands.run_groups import is_mainly_about, summarize_groups
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
@@ -18,8 +20,8 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.series import RunSeries, open_series
-from splitbrain.harness.util.progress import make_progress_reporter
+from splitbrain.harness.runner.series import RunSeries
+from splitbrain.harness.util.progress import ProgressReporter, make_progress_reporter
 
 # The overhead of a run is the time that it takes beyond its planned length. Chaos lengthens runs to make up for that.
 LOAD_PER_OVERHEAD = 5
@@ -32,49 +34,109 @@ EXPERIMENT_SHARE_OF_LONG_CHAOS = 1 / 10
 LONG_CHAOS_SECONDS = 720
 
 
-def run_seeds_sequentially(
-    plan: Plan,
-    seeds: range,
-    budget_seconds: float | None,
-    *,
-    keep_going: bool = False,
-    with_experiments: bool = True,
-    after_run: Callable[[Sequence[RunResult]], None] | None = None,
-    start_seconds: float | None = None,
-) -> list[RunResult]:
-    """Runs one seed after another, and returns the results. `after_run` gets the results so far.
+@dataclass
+class SeedSeries:
+    """Makes the same decisions for any number of jobs. The runs of experiments are not among the results."""
 
-    Stops when the time budget is spent, or when the user interrupts. Without `keep_going`, also stops at a violation.
-    The runs of experiments are not among the results.
-    """
-    experiment_seconds = 0.0
-    overheads_seconds: list[float] = []
-    with open_series(budget_seconds, keep_interrupted=True, start_seconds=start_seconds) as series:
-        for result in series.run_each(seeds, partial(_run_seed, series, plan, seeds, overheads_seconds)):
-            if after_run:
-                after_run(series.results)
-            if series.is_store_full:
-                break
-            if with_experiments and can_experiment_with(plan) and _needs_experiment(series.results):
-                before_seconds = series.elapsed_seconds
-                is_over = not keep_going or result.seed == seeds[-1]
-                _find_cause(
-                    plan,
-                    series.results,
-                    _compute_spare_seconds(series, plan, seeds, experiment_seconds, is_over=is_over),
-                )
-                experiment_seconds += series.elapsed_seconds - before_seconds
-            if result.outcome == Outcome.VIOLATION and not keep_going:
-                break
-            if budget_seconds is None or result.is_interrupted:
-                continue
-            has_operations = any(sum(run.operations.values()) for run in series.results)
-            if result.outcome == Outcome.INFRASTRUCTURE and not has_operations:
-                # The store probably cannot start, so more runs would not help.
-                break
-            spent = f"{series.elapsed_seconds:.0f} of {budget_seconds:g} s are spent"
-            make_progress_reporter().print_message(f"run {len(series.results)}: {result.outcome}; {spent}")
-    return series.results
+    runs: RunSeries
+    plan: Plan
+    seeds: range
+    jobs: int = 1
+    keep_going: bool = False
+    with_experiments: bool = True
+    after_run: Callable[[Sequence[RunResult]], None] | None = None  # gets the results so far
+    experiment_seconds: float = 0.0  # summed over all jobs
+    _overheads_seconds: list[float] = field(default_factory=list)
+
+    @property
+    def has_budget(self) -> bool:
+        return math.isfinite(self.runs.budget_seconds)
+
+    @property
+    def has_violation(self) -> bool:
+        return any(result.outcome == Outcome.VIOLATION for result in self.runs.results)
+
+    def can_start_run(self) -> bool:
+        results = self.runs.results
+        if any(result.is_interrupted for result in results) or (self.has_violation and not self.keep_going):
+            return False
+        has_operations = any(sum(result.operations.values()) for result in results)
+        if self.has_budget and results and results[-1].outcome == Outcome.INFRASTRUCTURE and not has_operations:
+            return False  # The store probably cannot start, so more runs would not help.
+        return self.runs.has_time_for(0)
+
+    def plan_run(self, seed: int) -> Plan:
+        return replace(self.plan, seed=seed, seconds=_choose_run_seconds(self.runs, self.plan, self._overhead_seconds))
+
+    def perform_run(self, plan: Plan, progress: ProgressReporter) -> RunResult:
+        # To save time, most passing runs of a budget get no HTML report. The last run needs one, because its report
+        # shows which faults all the runs together have tried.
+        expected_seconds = RUN_DURATION_MARGIN * (plan.seconds + self._overhead_seconds)
+        may_be_last = plan.seed in self.seeds[-self.jobs :] or not self.runs.has_time_for(expected_seconds)
+        report: ReportPolicy = True if may_be_last or not self.has_budget else "unless-pass"
+        return run_plan(plan, progress, sys.argv[1:], report=report, earlier_results=self.runs.results)
+
+    def add_result(self, result: RunResult, overhead_seconds: float) -> None:
+        self.runs.results.append(result)
+        self._overheads_seconds.append(overhead_seconds)
+        if self.after_run:
+            self.after_run(self.runs.results)
+
+    def plan_experiment(self) -> float | None:
+        """Returns the seconds for an experiment on the latest run, or None if it gets none."""
+        if not (self.with_experiments and can_experiment_with(self.plan) and _needs_experiment(self.runs.results)):
+            return None
+        total_seconds = self.runs.budget_seconds
+        if not self.has_budget:
+            total_seconds = self.estimate_seconds_of_all_seeds() / (1 - EXPERIMENT_BUDGET_SHARE)
+        remaining_seconds = total_seconds - self.runs.elapsed_seconds
+        if not self.keep_going or self.runs.results[-1].seed == self.seeds[-1]:
+            return remaining_seconds
+        allowed_seconds = EXPERIMENT_BUDGET_SHARE * total_seconds
+        if self.plan.varies_settings:
+            allowed_seconds = max(
+                EXPERIMENT_SHARE_OF_CHAOS * min(total_seconds, LONG_CHAOS_SECONDS),
+                EXPERIMENT_SHARE_OF_LONG_CHAOS * total_seconds,
+            )
+        if self.has_budget:
+            allowed_seconds *= self.jobs
+        return min(remaining_seconds, allowed_seconds - self.experiment_seconds)
+
+    def find_cause(self, result: RunResult, budget_seconds: float, progress: ProgressReporter) -> None:
+        observations = [each.observation for each in self.runs.results if each.observation]
+        run_experiment(Path(result.run), Path(self.plan.out), budget_seconds, progress, observations)
+        if experiment := read_experiment(Path(result.run)):
+            progress.print_message("\n".join(experiment.lines))
+
+    def estimate_seconds_of_all_seeds(self) -> float:
+        """Returns the time that one job would need."""
+        return (self.seeds.stop - self.seeds.start) * (self.plan.seconds + max(0, self._overhead_seconds))
+
+    @property
+    def _overhead_seconds(self) -> float:
+        return fmean(self._overheads_seconds or [0])
+
+
+def run_seeds_sequentially(series: SeedSeries) -> None:
+    """Makes the runs and experiments in this process. The first run always starts."""
+    runs, ticks = series.runs, read_cpu_ticks()
+    for seed in series.seeds:
+        plan, start_seconds = series.plan_run(seed), runs.elapsed_seconds
+        result = series.perform_run(plan, make_progress_reporter())
+        series.add_result(result, runs.elapsed_seconds - start_seconds - plan.seconds)
+        progress = make_progress_reporter()
+        if (budget_seconds := series.plan_experiment()) is not None:
+            start_seconds = runs.elapsed_seconds
+            series.find_cause(result, budget_seconds, progress)
+            series.experiment_seconds += runs.elapsed_seconds - start_seconds
+        if seed == series.seeds[-1] or not series.can_start_run():
+            return
+        if series.has_budget:
+            spent = f"{runs.elapsed_seconds:.0f} of {runs.budget_seconds:g} s are spent"
+            progress.print_message(f"run {len(runs.results)}: {result.outcome}; {spent}")
+        may_advise = len(runs.results) == 1 and plan.cluster != EXTERNAL_CLUSTER
+        if may_advise and (advice := advise_on_idle_cores(ticks, read_cpu_ticks(), measure_cpu_quota())):
+            progress.print_message(advice)
 
 
 def _needs_experiment(results: Sequence[RunResult]) -> bool:
@@ -84,49 +146,6 @@ def _needs_experiment(results: Sequence[RunResult]) -> bool:
         return False
     groups = summarize_groups(results)
     return any(group.run == latest.run and is_mainly_about(latest, group.signature) for group in groups)
-
-
-def _compute_spare_seconds(
-    series: RunSeries, plan: Plan, seeds: range, experiment_seconds: float, *, is_over: bool
-) -> float:
-    """Returns the time for the next experiment. `experiment_seconds` is the time that the earlier ones took."""
-    if math.isinf(series.budget_seconds):
-        run_seconds = max(plan.seconds, (series.elapsed_seconds - experiment_seconds) / len(series.results))
-        total_seconds = (seeds.stop - seeds.start) * run_seconds / (1 - EXPERIMENT_BUDGET_SHARE)
-    else:
-        total_seconds = series.budget_seconds
-    remaining_seconds = total_seconds - series.elapsed_seconds
-    if is_over:
-        return remaining_seconds
-    allowed_seconds = EXPERIMENT_BUDGET_SHARE * total_seconds
-    if plan.varies_settings:
-        allowed_seconds = max(
-            EXPERIMENT_SHARE_OF_CHAOS * min(total_seconds, LONG_CHAOS_SECONDS),
-            EXPERIMENT_SHARE_OF_LONG_CHAOS * total_seconds,
-        )
-    return min(remaining_seconds, allowed_seconds - experiment_seconds)
-
-
-def _find_cause(plan: Plan, results: Sequence[RunResult], budget_seconds: float) -> None:
-    result = results[-1]
-    observations = [each.observation for each in results if each.observation]
-    progress = make_progress_reporter()
-    run_experiment(Path(result.run), Path(plan.out), budget_seconds, progress, observations)
-    if experiment := read_experiment(Path(result.run)):
-        progress.print_message("\n".join(experiment.lines))
-
-
-def _run_seed(series: RunSeries, plan: Plan, seeds: range, overheads_seconds: list[float], seed: int) -> RunResult:
-    overhead_seconds = fmean(overheads_seconds or [0])
-    plan = replace(plan, seed=seed, seconds=_choose_run_seconds(series, plan, overhead_seconds))
-    # To save time, most passing runs of a budget get no HTML report. The last run needs one, because its report shows
-    # which faults all the runs together have tried.
-    may_be_last = seed == seeds[-1] or not series.has_time_for(RUN_DURATION_MARGIN * (plan.seconds + overhead_seconds))
-    report: ReportPolicy = True if may_be_last or math.isinf(series.budget_seconds) else "unless-pass"
-    start_seconds = series.elapsed_seconds
-    result = run_plan(plan, make_progress_reporter(), sys.argv[1:], report=report, earlier_results=series.results)
-    overheads_seconds.append(series.elapsed_seconds - start_seconds - plan.seconds)
-    return result
 
 
 def _choose_run_seconds(series: RunSeries, plan: Plan, overhead_seconds: float) -> float:

@@ -52,8 +52,10 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
     last = results[-1]
     if last.outcome == Outcome.PASS and Outcome.VIOLATION not in outcomes and not has_printed_passes:
         _explain_run(len(results), last)
-    if last.coverage:
-        grid = build_fault_coverage_grid(last.coverage, last.crash_points)
+    # Simultaneous runs do not end in the order in which they add to the search history.
+    fullest = max(reversed(results), key=lambda result: result.coverage.so_far.runs if result.coverage else 0)
+    if fullest.coverage:
+        grid = build_fault_coverage_grid(fullest.coverage, fullest.crash_points)
         if Outcome.VIOLATION in outcomes:
             print_lines_with_label("coverage", format_fault_coverage_headline(grid), *describe_avoidance(grid))
         else:

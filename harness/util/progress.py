@@ -52,6 +52,9 @@ class ProgressReporter:
     def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
         """Shows the progress of a run or another long task. `status` is a short text about its current state."""
 
+    def stop(self) -> None:
+        """Makes way for other output."""
+
 
 class SilentProgress(ProgressReporter):
     """Shows no progress at all."""
@@ -128,9 +131,9 @@ class ProgressBar(ProgressReporter):
             self._task = None
 
 
-def make_progress_reporter() -> ProgressReporter:
+def make_progress_reporter(*, threaded: bool = True) -> ProgressReporter:
     """Returns a progress bar if standard error is a terminal, and a reporter of plain lines otherwise."""
     console = EscapingConsole(stderr=True)
     if console.is_terminal:
-        return ProgressBar(console)
+        return ProgressBar(console, threaded=threaded)
     return LineProgress(console)

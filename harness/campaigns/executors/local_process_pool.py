@@ -36,7 +36,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
-from splitbrain.harness.util.signals import reset_interrupts_after_fork
+from splitbrain.harness.util.signals import STOP_SIGNALS, reset_interrupts_after_fork
 from splitbrain.harness.util.text import escape_for_terminal
 
 MIN_CORES_PER_JOB = 0.5
@@ -95,11 +95,19 @@ class LocalProcessPool(WorkerPool):
     """Runs each job in a forked process.
 
     By default, the machine's CPU and memory limit how many jobs run in parallel. `max_jobs` overrides that limit.
+    An interrupted job has a result only if it has found a violation, or with `keep_interrupted`.
     """
 
     def __init__(
-        self, timeout_seconds: float = 0.0, cores: int = 0, job_runner: JobRunner = run_job, max_jobs: int = 0
+        self,
+        timeout_seconds: float = 0.0,
+        cores: int = 0,
+        job_runner: JobRunner = run_job,
+        max_jobs: int = 0,
+        *,
+        keep_interrupted: bool = False,
     ) -> None:
+        self._keep_interrupted = keep_interrupted
         self._max_jobs = max_jobs
         self._cores = cores or measure_cpu_quota()
         self._memory_bytes = measure_memory_limit_bytes()
@@ -175,13 +183,14 @@ class LocalProcessPool(WorkerPool):
         self._workers.remove(worker)
         result: JobResult | Exception | None = None
         if not timed_out:
-            with contextlib.suppress(EOFError):
+            with contextlib.suppress(EOFError, OSError):
                 result = worker.result_pipe.recv()
         worker.result_pipe.close()
         worker.process.join()
         if isinstance(result, Exception):
             raise result
-        if worker.interrupted and (result is None or is_interrupted_without_violation(result.record)):
+        may_drop = worker.interrupted and not self._keep_interrupted
+        if may_drop and (result is None or is_interrupted_without_violation(result.record)):
             return None
         if result is None:
             cause = _describe_process_exit(worker.process)
@@ -201,10 +210,13 @@ class LocalProcessPool(WorkerPool):
         return len(self._workers) + (self._pending_error is not None)
 
     def interrupt_jobs(self) -> None:
+        # A command that a script has started in the background ignores SIGINT, and so do its jobs.
+        stop_signal = signal.SIGTERM if signal.getsignal(signal.SIGINT) == signal.SIG_IGN else signal.SIGINT
         for worker in self._workers:
             worker.interrupted = True
             if worker.job.keeps_folder and worker.process.pid is not None:
-                os.kill(worker.process.pid, signal.SIGINT)
+                if worker.process.is_alive():  # The start of a process reaps those that have ended.
+                    os.kill(worker.process.pid, stop_signal)
             else:
                 worker.process.kill()
 
@@ -242,15 +254,14 @@ def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.C
     exit_status = 1
     try:
         reset_interrupts_after_fork()
-        result_pipe.send(job_runner(job))
+        result = job_runner(job)
+        _ignore_stop_signals()
+        result_pipe.send(result)
         exit_status = 0
     except ResultsWriteError as error:
         result_pipe.send(error)
     except KeyboardInterrupt:
-        # SIGINT or SIGTERM may arrive twice: once directly, and once forwarded by the parent. Further signals are
-        # ignored, so that they cannot interrupt this process while it sends its result to the parent.
-        for signal_number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(signal_number, signal.SIG_IGN)
+        _ignore_stop_signals()  # One may arrive twice: directly, and forwarded by the parent.
         result_pipe.send(_wrap_in_job_result(job, make_interrupted_result(job.plan)))
     except BaseException:  # noqa: BLE001 - the parent sees only the exit status, so the traceback is printed here
         sys.stderr.write(escape_for_terminal(traceback.format_exc()))
@@ -258,6 +269,12 @@ def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.C
         result_pipe.close()
         sys.stderr.flush()
         os._exit(exit_status)
+
+
+def _ignore_stop_signals() -> None:
+    """They would tear the result that this process is about to send."""
+    for signal_number in STOP_SIGNALS:
+        signal.signal(signal_number, signal.SIG_IGN)
 
 
 def _get_usage_key(plan: Plan) -> Hashable:

@@ -53,7 +53,7 @@ def spend_budget(monkeypatch, outcome, operations):
 
     monkeypatch.setattr(seed_series, "run_plan", fake_run)
     monkeypatch.setattr("time.monotonic", lambda: 30.0 * len(report_modes))
-    seed_series.run_seeds_sequentially(Plan(), range(1000), 100)
+    invoke_run("--budget", "100", "--json")
     return report_modes
 
 
