@@ -242,6 +242,10 @@ class System:
     """Whether acknowledged updates survive a power cut. If not, `--faults chaos` omits power cuts by default."""
     survives_first_start_crash: bool = True
     """Whether a node that is killed during its very first start comes up without an operator's help."""
+    survives_hung_disk: bool = False
+    """Whether updates succeed again, within the recovery timeout, while the leader's disk hangs."""
+    survives_deaf_leader: bool = False
+    """Whether updates succeed again, within the recovery timeout, while the leader can send but not receive."""
     recovery_timeout_seconds: float | None = None
     """How long the store may take to serve again after the last fault. None means 20 s times `time_scale`."""
     fails_fast: bool = False

@@ -190,6 +190,8 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     """Messages that tell the user which of the adapter's attributes are ignored."""
     survives_power_cuts: bool = True
     survives_first_start_crash: bool = True
+    survives_hung_disk: bool = False
+    survives_deaf_leader: bool = False
     recovery_timeout_seconds: float | None = None
     client_is_tested: bool = False
     removal_is_final: bool = False

@@ -9,6 +9,7 @@ saved run, also calls `check_workload_history`. So a history gets the same verdi
 | `raft/` | broken invariants of Raft |
 | `node_exits.py`, `logged_errors.py` | exits of nodes, and errors in their logs, unless `excuses.py` applies |
 | `liveness.py` | a healed cluster that does not serve |
+| `outages.py` | no progress under a sick leader, despite the adapter's promise |
 | `replica_comparison.py` | replicas that stay different |
 | `pass_criteria.py`, `durability.py`, `resource_growth.py` | runs that have tested too little to pass |
 
@@ -39,6 +40,7 @@ from splitbrain.harness.analysis.history_findings import convert_verdict_to_find
 from splitbrain.harness.analysis.liveness import check_down_members, check_liveness
 from splitbrain.harness.analysis.logged_errors import find_logged_errors
 from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
+from splitbrain.harness.analysis.outages import check_outages
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
@@ -265,6 +267,7 @@ def _collect_findings(
         findings += liveness_failures
     exited_nodes = {finding.node for finding in exits}
     findings += check_liveness(log, exited_nodes)
+    findings += check_outages(log)
     if not log.has_node_failure:
         findings += check_down_members(log, exited_nodes)
 

@@ -11,6 +11,7 @@ from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
+from splitbrain.harness.analysis.outages import describe_outages
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
@@ -27,7 +28,7 @@ from splitbrain.harness.util.units import SECOND
 
 
 def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
-    return [*log.caveats, *_describe_clock_steps(log)]
+    return [*describe_outages(log), *log.caveats, *_describe_clock_steps(log)]
 
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:

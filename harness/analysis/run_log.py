@@ -190,6 +190,7 @@ class RunLog(msgspec.Struct):
     findings: list[Finding] = []
     caveats: list[str] = []  # those that were noticed during the run; see `caveats.py`
     survives_power_cuts: bool = True  # as the adapter declares
+    promised_moves: list[str] = []  # the compound faults under which the adapter forbids an outage
     recovery: Recovery = msgspec.field(default_factory=Recovery)
     interrupted: bool = False
     stopped_at_violation: bool = False

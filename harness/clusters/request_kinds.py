@@ -9,7 +9,7 @@ from splitbrain.workloads.generator import is_read
 # For these operations, a successful response does not prove that the store has written anything. For example, the key
 # of a `delete` may not have existed.
 OPERATIONS_WITHOUT_CERTAIN_CHANGE = frozenset(
-    {"delete", "echo", "generate", "poll"}
+    {"delete", "echo", "generate", "lease-renew", "poll"}
     | {"ordered-delete", "ordered-delete-range", "ordered-transaction", "ordered-compact"}
 )
 # The updates that may find nothing to do, such as a dequeue from an empty queue. They then return None or False.

@@ -165,6 +165,8 @@ _OF_NODES = (
     AnomalyType(
         "liveness/first-start", "the cluster did not come up after a crash in its first start", follows_from=("exit",)
     ),
+    AnomalyType("liveness/outage/hung-disk", "no update succeeded while the leader's disk hung"),
+    AnomalyType("liveness/outage/deaf-leader", "no update succeeded while the leader could send but not receive"),
     AnomalyType("liveness/slow", "the cluster recovered more slowly than its adapter allows", follows_from=("exit",)),
     *(
         AnomalyType(f"liveness/{step}", shows_as=("liveness",), follows_from=("exit",))

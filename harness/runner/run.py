@@ -35,6 +35,7 @@ from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
+from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
@@ -244,6 +245,9 @@ def _create_run_log(
     log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
     log.survives_power_cuts = adapter.capabilities.survives_power_cuts
+    log.promised_moves = [
+        move.name for move in sick_leader_scenarios.MOVES if getattr(adapter.capabilities, move.promise)
+    ]
     log.caveats += adapter.capabilities.notes
     log.expected_signatures = {*expected, scenario.signature} - {""}
     if search_history:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from random import Random
 
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults.compound import (
     blocked_fsync_scenarios,
     leader_election_scenarios,
     operator_scenarios,
     restart_scenarios,
+    sick_leader_scenarios,
     stale_leader_scenarios,
 )
 from splitbrain.harness.faults.compound.real import run_real_compound_fault, try_start_tracking_fsyncs
@@ -37,14 +39,15 @@ COMPOUND_FAULTS = {
         *restart_scenarios.MOVES,
         *blocked_fsync_scenarios.MOVES,
         *operator_scenarios.MOVES,
+        *sick_leader_scenarios.MOVES,
     )
 }
 DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
-# These types need adapter methods. The plain name `compound` lacks their moves, so that seeds keep their faults.
+# These types need adapter methods.
 OPERATOR_TYPES = frozenset({"members", "transfer"})
-BASIC_COMPOUND_FAULTS = tuple(
-    name for name in DEFAULT_COMPOUND_FAULTS if COMPOUND_FAULTS[name].fault_types.isdisjoint(OPERATOR_TYPES)
-)
+# The plain name `compound` lacks these moves, so that seeds keep their faults.
+EXTRA_COMPOUND_FAULTS = tuple(move.name for move in (*operator_scenarios.MOVES, *sick_leader_scenarios.MOVES))
+BASIC_COMPOUND_FAULTS = tuple(name for name in DEFAULT_COMPOUND_FAULTS if name not in EXTRA_COMPOUND_FAULTS)
 # Random partitions reach the states of these too, so chaos plays the others first.
 COARSE_COMPOUND_FAULTS = frozenset({"handover", "swizzle", "lagging-follower"})
 
@@ -73,8 +76,8 @@ def expand_compound_fault_name(
     The name `compound` stands for `BASIC_COMPOUND_FAULTS`, such as `compound:handover`. The list stays unchanged if the
     cluster can run all of them, or none.
     """
-    excluded_types = OPERATOR_TYPES.union(excluded_types)
-    kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
+    supported = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
+    kinds = [kind for kind in supported if kind.partition(":")[2] in BASIC_COMPOUND_FAULTS]
     if COMPOUND.name not in names or len(kinds) in {0, len(BASIC_COMPOUND_FAULTS)}:
         return tuple(names)
     expanded: list[str] = []
@@ -90,6 +93,10 @@ def list_compound_faults_needing_leader(names: Collection[str]) -> list[str]:
     """Returns the multi-step faults in `names` that need a leader, such as `compound:handover`."""
     candidates = (f"{COMPOUND.name}:{name}" for name, compound in COMPOUND_FAULTS.items() if compound.needs_leader)
     return [name for name in candidates if name in names]
+
+
+def makes_leader_sick(fault: Fault) -> bool:
+    return fault.family == COMPOUND.name and any(move.name == fault.kind for move in sick_leader_scenarios.MOVES)
 
 
 def _sample_compound_variant(kind: str, rng: Random, _number: int) -> SampledFault:
@@ -120,7 +127,7 @@ COMPOUND = FaultType(
         leader_variant="handover",
         opt_in_variants=tuple(name for name in COMPOUND_FAULTS if name not in BASIC_COMPOUND_FAULTS),
     ),
-    long_name_kinds=tuple(move.name for move in (*operator_scenarios.MOVES, leader_election_scenarios.PROMOTION)),
+    long_name_kinds=(*EXTRA_COMPOUND_FAULTS, leader_election_scenarios.PROMOTION.name),
     valid_kinds=tuple(COMPOUND_FAULTS),
     parameters=(NumberParameter("seed", 0, MAX_SEED),),
     find_invalid_parameters=find_invalid_compound_parameters,

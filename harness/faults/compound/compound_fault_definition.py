@@ -31,6 +31,9 @@ class CompoundFault:
     opt_in: bool = False
     # `caveat` warns that some correct stores do not survive this fault. Reports print it next to a violation.
     caveat: str | None = None
+    # For `sick_leader_scenarios.py`: a clause with {} for the node, and the adapter's attribute that forbids an outage.
+    sickness: str = ""
+    promise: str = ""
     # The simulator runs `simulated_run` instead of `run`, if `run` needs features that only real nodes have.
     simulated_run: ScriptFunction | None = None
 

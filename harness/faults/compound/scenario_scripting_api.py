@@ -35,6 +35,7 @@ MAX_STABILITY_CHECKS = 3
 ELECTION_TIMEOUT_SECONDS = 5.0
 UPDATE_TIMEOUT_SECONDS = 3.0
 START_TIMEOUT_SECONDS = 10.0
+OUTAGE_SECONDS = 20.0  # for faults that no run loop starts, as under pytest
 # The assumed duration of a leader failover. It is used until a real failover has been measured in this run.
 ASSUMED_FAILOVER_SECONDS = 0.8
 
@@ -126,6 +127,11 @@ class Script:
     def election_timeout_seconds(self) -> float:
         """Returns how long the script waits for a leader before it gives up."""
         return max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
+
+    @property
+    def outage_seconds(self) -> float:
+        """Returns how long the script waits for an update while the leader is sick."""
+        return self.parameters.outage_seconds or OUTAGE_SECONDS * self.controls.time_scale
 
     def record_line(self, line: str) -> None:
         """Tells the reader of the report what the script has done or seen."""

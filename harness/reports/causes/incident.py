@@ -12,6 +12,7 @@ from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
+from splitbrain.harness.analysis.outages import OUTAGE_RULE
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.nodes.output import quote_exit
@@ -61,6 +62,10 @@ class Incident(msgspec.Struct, frozen=True):
     rival: RecordedOperation | None = None  # a response that contradicts `first_wrong`, and may be wrong in its place
     exit_event: dict[str, Any] | None = None
 
+    @property
+    def is_outage(self) -> bool:
+        return self.symptom is Symptom.NO_PROGRESS and self.finding is not None and self.finding.rule == OUTAGE_RULE
+
     def list_wrong_nodes(self) -> list[str]:
         """Returns the nodes that failed or may have responded wrongly. "" stands for an unknown node."""
         if self.symptom is Symptom.EXTRA_EFFECT and self.writer:
@@ -81,6 +86,8 @@ def find_incident(run: RunFiles) -> Incident | None:
         return msgspec.structs.replace(incident, writer=_find_writer(run, incident), rival=_find_rival(run, incident))
     if finding is None or finding.check == Check.HISTORY or finding.rule == FIRST_START_RULE:
         return None
+    if finding.check == Check.LIVENESS and finding.rule == OUTAGE_RULE and finding.at_ns is not None:
+        return _build_outage_incident(run, finding, finding.at_ns)
     if finding.check == Check.LIVENESS:
         return _build_liveness_incident(run, finding)
     if finding.at_ns is not None:
@@ -245,6 +252,13 @@ def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int)
         error = quote_exit(event)
     at_ns = max(0, at_ns)
     return Incident(Symptom.NODE_FAILURE, at_ns, at_ns, node, finding, error=error, exit_event=event)
+
+
+def _build_outage_incident(run: RunFiles, finding: Finding, end_ns: int) -> Incident:
+    updates = (each for each in reversed(run.operations) if each.type == "ok" and not each.is_read)
+    last_good = next((update for update in updates if update.last_event_ns < end_ns), None)
+    start_ns = last_good.start_ns if last_good else 0
+    return Incident(Symptom.NO_PROGRESS, start_ns, end_ns, finding.node, finding, last_good=last_good)
 
 
 def _build_liveness_incident(run: RunFiles, finding: Finding) -> Incident:

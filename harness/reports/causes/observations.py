@@ -63,7 +63,8 @@ def list_observations(
         yield _observe_node_failure(incident, told, all_steps)
     elif wrong is None:
         if last_good:
-            kind = "served its last request" if incident.witness else "acknowledged the last update"
+            is_silent = incident.witness and not incident.is_outage
+            kind = "served its last request" if is_silent else "acknowledged the last update"
             yield Observation(last_good.last_event_ns, f"{last_good.node or 'the store'} {kind}")
     elif incident.symptom is Symptom.WATCH:
         # A watch may lag, so it is no mistake to serve one while cut off.

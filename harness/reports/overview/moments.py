@@ -166,7 +166,8 @@ def _iter_evidence_moments(run: RunFiles, incident: Incident) -> Iterator[Moment
             yield make_response_moment(_describe_evidence(run, operation, None), caption=caption)
     elif incident.symptom is Symptom.NO_PROGRESS:
         nodes = (incident.witness,) if incident.witness else tuple(run.nodes)
-        yield Moment(incident.end_ns, nodes, MomentKind.RECOVERY, "run ends")
+        text = "wait ends" if incident.is_outage else "run ends"
+        yield Moment(incident.end_ns, nodes, MomentKind.RECOVERY, text)
 
 
 def _describe_evidence(run: RunFiles, operation: RecordedOperation, key: Any) -> Response:
