@@ -16,6 +16,7 @@ from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.promotion import plan_promotion
+from splitbrain.harness.driver.sick_leaders import add_outage_limit, make_up_for_outage, would_repeat_outage
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.process.hold_records import wants_hot_key
@@ -162,11 +163,10 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
         # Skip this fault, because it would take too many nodes down at once. Normally the scheduler avoids that by
         # postponing the fault. It cannot do so if the fault is triggered by an event such as an election, or is due at
         # the same moment as another fault.
-        del loop.fault_scheduler.active_faults[fault.id]
-        evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
-        record_fault_phase_change(
-            loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence)
-        )
+        _skip_fault(loop, fault, "another fault had taken down as many nodes of its role as `at_most_down` allows")
+        return
+    if would_repeat_outage(loop.log, fault):
+        _skip_fault(loop, fault, "it has already caused an outage in this run")
         return
     if event := action.trigger_event:
         _record_fault_step(loop, FaultProgress(fault.id, FaultPhase.TRIGGERED, event.at, {"actor": event.node}))
@@ -174,7 +174,13 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
     if _must_wait_for_leader(loop, fault):
         loop.kills_awaiting_leader[fault.id] = fault
     else:
-        loop.cluster.inject(fault)
+        loop.cluster.inject(add_outage_limit(loop.log, fault))
+
+
+def _skip_fault(loop: LoopState, fault: Fault, reason: str) -> None:
+    del loop.fault_scheduler.active_faults[fault.id]
+    step = FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, {"reason": reason})
+    record_fault_phase_change(loop, step)
 
 
 def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
@@ -206,6 +212,7 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
         loop.mix.set_hot_key(enabled=any(map(wants_hot_key, loop.fault_scheduler.active_faults.values())))
     if step.phase == FaultPhase.HEALED:
         loop.log.recovery.served.clear()
+        make_up_for_outage(loop, loop.log.fault_by_id(step.fault))
     if step.phase in FINAL_PHASES:
         loop.unrecovered_faults.discard(step.fault)
 

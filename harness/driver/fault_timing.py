@@ -57,7 +57,7 @@ class FaultTiming:
         turn that off when repeating a recorded run, whose fault times already include the delays.
         """
         self._log = log
-        self._latest_end_ns = latest_end_ns
+        self.latest_end_ns = latest_end_ns
         self._is_replay = is_replay
         self._cluster_timing = cluster_timing
         self._pacer = FaultPacer()
@@ -121,7 +121,7 @@ class FaultTiming:
         if absence.replaced_at_ns is None and find_removed_nodes(log.fault_steps):
             return None  # The remaining members may be too few to elect a leader.
         if log.planned_faults_end_ns:
-            latest_ns = self._latest_end_ns
+            latest_ns = self.latest_end_ns
         else:
             latest_ns = absence.start_ns + (log.faults_end_ns - log.baseline_end_ns) // 2
         if absence.replaced_at_ns is not None:

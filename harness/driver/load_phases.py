@@ -31,6 +31,7 @@ from splitbrain.harness.driver.fault_injection import (
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events
+from splitbrain.harness.driver.sick_leaders import compute_extra_load_ns
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
@@ -96,16 +97,16 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
     """Keeps the clients running past the planned end of the run, until any multi-step fault has finished.
 
     These faults depend on client traffic. For example, a series of crashes waits for a few acknowledged writes between
-    one crash and the next.
+    one crash and the next. An outage moves the end of the run (`sick_leaders.py`).
     """
-    deadline_ns = loop.end_ns + loop.log.recovery_timeout_ns
     while (
-        loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults)
-        and loop.elapsed_ns() < deadline_ns
+        (loop.elapsed_ns() < loop.end_ns or loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults))
+        and loop.elapsed_ns() < loop.end_ns + loop.log.recovery_timeout_ns + compute_extra_load_ns(loop)
         and not loop.log.abandoned_nodes
         and not loop.should_stop_load()
     ):
-        run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS, "extended until the fault is over")
+        note = "extended after an outage" if loop.elapsed_ns() < loop.end_ns else "extended until the fault is over"
+        run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS, note)
         loop.log.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
 
 

@@ -19,6 +19,7 @@ are:
 | `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
 | `fault_timing.py` | delaying and prolonging faults for a slow store |
+| `sick_leaders.py` | making room for the wait under a sick leader |
 | `failover_load.py` | sending only reads during some failovers |
 | `inspection.py` | reading the changed keys (`changed_keys.py`) at nodes that have recovered |
 | `promotion.py` | letting such a node lead, if only leaders serve reads |

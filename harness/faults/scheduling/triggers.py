@@ -198,6 +198,10 @@ class FaultScheduler:
         self._sequencer.postpone_all_types(max(0, until_ns - max(from_ns, self._suspended_until_ns)))
         self._suspended_until_ns = max(self._suspended_until_ns, until_ns)
 
+    def postpone_end(self, delay_ns: int) -> None:
+        """Gives postponed faults more time to start."""
+        self._faults_end_ns += delay_ns
+
     def timed_faults_due_by(self, now_ns: int) -> list[Fault]:
         """Returns the faults with a fixed start time that are due at `now_ns`, without starting them."""
         if not self._start_heap or self._start_heap[0][0] > now_ns:
