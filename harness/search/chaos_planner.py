@@ -50,6 +50,7 @@ from splitbrain.harness.search.allowed_faults import (
 from splitbrain.harness.search.fault_strengths import FaultStrengths
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
+from splitbrain.harness.search.known_outages import count_turns_by_kind, drop_known_outages
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
 from splitbrain.harness.util.units import SECOND
@@ -103,6 +104,7 @@ def plan_chaos_schedule(
     kinds_by_type = allowed_variants_by_fault_type(plan, unavailable_types)
     if should_spare_clocks(plan):
         kinds_by_type = allowed_variants_by_fault_type(plan, (*unavailable_types, CLOCK.name)) or kinds_by_type
+    kinds_by_type = drop_known_outages(kinds_by_type, plan, search_history)
     excluded_types = excluded_fault_types(plan, unavailable_types)
     may_stop_clocks = CLOCK.name in kinds_by_type.keys() - excluded_types
     strengths = FaultStrengths(plan, search_history, may_stop_clocks=may_stop_clocks)
@@ -185,7 +187,7 @@ class _EpisodePlanner:
         self._strengths = strengths
         self._timer_faults = TimerFaults(plan, kinds_by_type)
         self._read_only_failovers = ReadOnlyFailovers(plan, kinds_by_type)
-        self._attempts_by_kind = search_history.attempts_by_kind()
+        self._attempts_by_kind = count_turns_by_kind(search_history)
         self._planned_count_by_type: Counter[str] = Counter()
         self._seconds_used = _compute_seconds_used(
             search_history, self._kinds_by_episode, MAX_CATCH_UP_SHARE * plan.seconds

@@ -77,6 +77,7 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     observation: Observation | None = None
     avoided: list[str] = []
     failover_seconds: list[float] = []
+    outages: list[str] = []  # the kinds of fault under which the store stayed stuck
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
 
@@ -113,6 +114,7 @@ class SearchHistory(msgspec.Struct):
     observations: list[Observation] = []  # of the latest runs, the oldest first
     avoided: dict[str, int] = {}  # the runs that did without each condition
     failover_seconds: list[float] = []  # the latest failovers that compound faults have measured
+    outages: dict[str, float] = {}  # by kind of fault: `totals.seconds` at its latest outage
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
     def add_run(self, run: SearchRunRecord) -> None:
@@ -122,6 +124,7 @@ class SearchHistory(msgspec.Struct):
         self.since_change += run.totals
         self.failover_seconds = [*self.failover_seconds, *run.failover_seconds][-MAX_FAILOVERS:]
         self.places.add(run.places)
+        self.outages |= dict.fromkeys(run.outages, self.totals.seconds)
         for attempt in run.attempts:
             stats = self.kinds.setdefault(attempt.kind, FaultKindStats())
             stats.attempts += 1
@@ -156,6 +159,7 @@ class SearchHistory(msgspec.Struct):
         self.fingerprint = fingerprint
         self.since_change = SearchTotals()
         self.failed_points = []
+        self.outages = {}
         self.places = PlaceCounts()  # Their keys are valid for one build only.
         self.crash_points.forget_failures()
         for stats in self.kinds.values():

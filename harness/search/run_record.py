@@ -11,7 +11,9 @@ import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.corrupted_nodes import list_file_damage_events
+from splitbrain.harness.analysis.outages import find_doubt
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.sick_periods import list_outages
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -82,6 +84,7 @@ def summarize_faults_tried_in_run(
         _list_damaged_files(log),
         request_tries=count_request_tries(log.history) if is_checked else {},
         failover_seconds=[each for step in log.fault_steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
+        outages=[format_fault_type_and_variant(each.fault) for each in list_outages(log) if not find_doubt(log, each)],
         places=log.places if is_checked else PlaceCounts(),
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
@@ -135,6 +138,7 @@ def _mark_failed_crash_attempts(log: RunLog, suspect: SuspectFault | None) -> li
 def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
     """Yields a record for each fault that has started, which says how long it took and whether it took effect."""
     culprit_start_ns = next((step.at for step in log.fault_steps if culprit and step.fault == culprit.id), math.inf)
+    outage_ids = {outage.fault.id for outage in list_outages(log)}
     for fault in log.schedule:
         steps = [step for step in log.fault_steps if step.fault == fault.id]
         time_ns_by_phase = {step.phase: step.at for step in steps}
@@ -147,8 +151,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         else:
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
-            if start_ns >= culprit_start_ns:
-                # This fault either caused the violation or started later, so it may have waited a long time for a
+            if start_ns >= culprit_start_ns or fault.id in outage_ids:
+                # This fault caused an outage or the violation, or started later, so it may have waited long for a
                 # broken store to recover. That wait must not count as testing time, or later runs would choose this
                 # fault type less often. Discard the measured duration, so that the planned one is used below.
                 duration_ns = 0

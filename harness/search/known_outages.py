@@ -1,0 +1,35 @@
+"""Keeps chaos from repeating a fault under which the store stays stuck. Each try costs a recovery timeout."""
+
+from __future__ import annotations
+
+from collections import Counter
+from statistics import median_low
+
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.faults.compound import sick_leader_scenarios
+from splitbrain.harness.faults.compound.catalog import COMPOUND
+from splitbrain.harness.search.history import SearchHistory
+
+REPEAT_AFTER_SECONDS = 1200  # of load, times `time_scale`; an outage then takes about 2 % of a search
+
+
+def drop_known_outages(
+    kinds_by_type: dict[str, list[str]], plan: Plan, search_history: SearchHistory
+) -> dict[str, list[str]]:
+    """Leaves out the kinds with a recent outage, unless `--faults` names them."""
+    since_seconds = search_history.totals.seconds - REPEAT_AFTER_SECONDS * max(1.0, plan.time_scale)
+    recent = {kind for kind, seconds in search_history.outages.items() if seconds > since_seconds}
+    dropped = recent.difference(plan.faults, plan.kept_faults)
+    remaining = {name: [kind for kind in kinds if kind not in dropped] for name, kinds in kinds_by_type.items()}
+    return {name: kinds for name, kinds in remaining.items() if kinds} or kinds_by_type
+
+
+def count_turns_by_kind(search_history: SearchHistory) -> Counter[str]:
+    """Returns the attempts, with a sick leader at most one round behind. Catching up would fill whole runs with it."""
+    turns = search_history.attempts_by_kind()
+    moves = {kind: count for kind, count in turns.items() if parse_fault_type_from_name(kind) == COMPOUND.name}
+    for kind, count in moves.items():
+        if any(kind.endswith(f":{move.name}") for move in sick_leader_scenarios.MOVES):
+            turns[kind] = max(count, median_low(moves.values()) - 1)
+    return turns
