@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
 from typing import NamedTuple
 
 from splitbrain.harness.disk.sync_syscalls import IOCB, IOCB_CMD_PWRITE, IOCB_CMD_PWRITEV, list_iocb_pointers
 from splitbrain.harness.disk.syscall_arguments import borrow_descriptor, read_process_id
+from splitbrain.harness.process.event_loop import Callback
 from splitbrain.harness.process.seccomp import SeccompListener, SystemCall
 
 # The following definitions are from linux/aio_abi.h.
@@ -40,6 +42,12 @@ def read_aio_writes(listener: SeccompListener, call: SystemCall) -> list[AioWrit
     return writes
 
 
+def _signal_and_close(eventfd: int) -> None:
+    with suppress(OSError):  # The caller may have named another kind of descriptor.
+        os.eventfd_write(eventfd, 1)
+    os.close(eventfd)
+
+
 class AioCompletions:
     """The AIO contexts of a node, each identified by its process and its id."""
 
@@ -52,7 +60,12 @@ class AioCompletions:
         self._pending_events.clear()
 
     def try_fail_writes(
-        self, listener: SeccompListener, call: SystemCall, writes: Sequence[AioWrite], error: int
+        self,
+        listener: SeccompListener,
+        call: SystemCall,
+        writes: Sequence[AioWrite],
+        error: int,
+        delay: Callable[[Callback], object],
     ) -> bool:
         """Responds to an io_submit call that consists of these writes, if its process is suitable."""
         pid = read_process_id(call)
@@ -68,7 +81,7 @@ class AioCompletions:
                 events = self._pending_events.setdefault((pid, call.arguments[0]), [])
                 events += [IO_EVENT.pack(write.user_data, write.iocb_pointer, -error, 0) for write in writes]
                 for fd in eventfds:
-                    os.eventfd_write(fd, 1)
+                    delay(partial(_signal_and_close, os.dup(fd)))
         return True
 
     def try_deliver_events(self, listener: SeccompListener, call: SystemCall) -> bool:

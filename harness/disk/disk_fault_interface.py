@@ -190,8 +190,8 @@ class Disks(Protocol):
         """Returns whether the node has started since `expect_write_errors`."""
         ...
 
-    def begin_write_errors(self, node: str, error: int) -> None:
-        """Makes the node's writes fail with ENOSPC or EIO, as `write_errors.py` describes."""
+    def begin_write_errors(self, node: str, error: int, delay_seconds: float) -> None:
+        """Makes the node's writes fail with ENOSPC or EIO, each after the delay, as `write_errors.py` describes."""
         ...
 
     def end_write_errors(self, node: str) -> None:

@@ -204,8 +204,8 @@ class DiskDaemonClient:
     def can_fail_writes(self, node: str) -> bool:
         return node in self._nodes_with_failable_writes
 
-    def begin_write_errors(self, node: str, error: int) -> None:
-        self._call_daemon(node, "begin_write_errors", error)
+    def begin_write_errors(self, node: str, error: int, delay_seconds: float) -> None:
+        self._call_daemon(node, "begin_write_errors", error, delay_seconds)
 
     def end_write_errors(self, node: str) -> None:
         self._call_daemon(node, "end_write_errors")

@@ -322,8 +322,9 @@ class NodeDisk:
     def sync_counts(self) -> SyncCounts:
         return SyncCounts(self._requested_count, self._failed_count, self._delayed_count, len(self._delayed_syncs))
 
-    def begin_write_errors(self, error: int) -> None:
-        self._write_errors = WriteErrors(error, self._namer, self._aio, self._record_short_write)
+    def begin_write_errors(self, error: int, delay_seconds: float) -> None:
+        delay = partial(self._loop.call_later, delay_seconds)
+        self._write_errors = WriteErrors(error, delay, self._namer, self._aio, self._record_short_write)
 
     def end_write_errors(self) -> None:
         if self._write_errors:

@@ -1,6 +1,6 @@
 """Makes the writes to a node's data folder fail. This code runs in the disk daemon.
 
-With EIO, every write fails at once. With ENOSPC, the disk first *fills up*: a write to each file is cut short, and the
+With EIO, every write fails. With ENOSPC, the disk first *fills up*: a write to each file is cut short, and the
 next one fails. Once the disk is *full*, new files and preallocations fail too. So do overwrites, as on Btrfs and ZFS;
 a store that preallocates its log would otherwise hardly ever notice. Syncs succeed, and no written data is lost.
 """
@@ -15,6 +15,7 @@ import re
 import stat
 import time
 from collections.abc import Callable
+from functools import partial
 
 from splitbrain.harness.disk.aio_completions import AioCompletions, read_aio_writes
 from splitbrain.harness.disk.crash_points import CrashPointNamer
@@ -27,6 +28,7 @@ from splitbrain.harness.disk.syscall_arguments import (
     build_proc_fd_path,
     get_written_fd,
 )
+from splitbrain.harness.process.event_loop import Callback
 from splitbrain.harness.process.seccomp import ALL_WRITE_SYSCALLS, WRITE_SYSCALLS, SeccompListener, SystemCall
 
 BLOCK_BYTES = 4096
@@ -51,12 +53,14 @@ class WriteErrors:
     def __init__(
         self,
         error: int,
+        delay: Callable[[Callback], object],
         namer: CrashPointNamer,
         aio: AioCompletions,
         before_short_write: Callable[[SeccompListener, SystemCall], None],
     ) -> None:
         self.error = error
         self.counts = WriteCounts()
+        self._delay = delay  # calls a function once a write has taken its time to fail
         self._namer = namer
         self._aio = aio
         self._before_short_write = before_short_write
@@ -105,7 +109,7 @@ class WriteErrors:
             return False
         else:
             self._count_failure(point)
-            listener.fail_call(call, self.error)
+            self._delay(partial(listener.fail_call, call, self.error))
         self._filled_files.add(inode)
         return True
 
@@ -134,7 +138,9 @@ class WriteErrors:
         if not points or not self.error or self._has_room():
             return False
         # The kernel cannot be made to run only a part of a batch.
-        if len(points) < call.arguments[1] or not self._aio.try_fail_writes(listener, call, writes, self.error):
+        if len(points) < call.arguments[1] or not self._aio.try_fail_writes(
+            listener, call, writes, self.error, self._delay
+        ):
             self.counts.missed_aio += len(points)
             return False
         for point in points:

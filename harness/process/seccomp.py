@@ -206,6 +206,7 @@ class SeccompListener:
 
     def __init__(self, fd: int, access: MemoryAccess | None = None) -> None:
         self.fd = fd
+        self._is_closed = False
         self._access = access or MemoryAccess()
         self._poller = select.poll()
         self._poller.register(fd, select.POLLIN)
@@ -267,6 +268,8 @@ class SeccompListener:
         return self._send_response(call, 0, 0, result)
 
     def _send_response(self, call: SystemCall, error: int, flags: int, result: int = 0) -> bool:
+        if self._is_closed:  # A delayed response may outlive the program.
+            return False
         response = SECCOMP_NOTIF_RESP.pack(call.notification_id, result, error, flags)
         try:
             fcntl.ioctl(self.fd, SECCOMP_IOCTL_NOTIF_SEND, response)
@@ -275,4 +278,5 @@ class SeccompListener:
         return True
 
     def close(self) -> None:
+        self._is_closed = True
         os.close(self.fd)

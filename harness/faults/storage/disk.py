@@ -199,7 +199,11 @@ DISK = FaultType(
     sample_for_chaos=_sample_disk_error_for_chaos,
     parameters=(
         NumberParameter("room", 0, 2**62, kind="full"),
-        *(NumberParameter("errors_ns", 0, 3600 * SECOND, kind=kind) for kind in WRITE_FAULT_KINDS),
+        *(
+            NumberParameter(name, 0, 3600 * SECOND, kind=kind)
+            for kind in WRITE_FAULT_KINDS
+            for name in ("errors_ns", "slow_ns")
+        ),
     ),
     describe_start=_describe_disk_error,
 )

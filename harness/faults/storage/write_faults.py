@@ -45,6 +45,8 @@ WRITE_FAULT_MECHANISM = "writes return an error"
 NO_WRITE_SEEN = "no write to the data folder was within reach during the fault"
 
 ERROR_DURATIONS_MS = (20, 200, 600)  # from the first error
+# How long a write takes to fail. Meanwhile, peers may acknowledge the same data, and later writes may queue up.
+ERROR_DELAYS_MS = (0, 20, 80)
 POLL_NS = 20 * MILLISECOND
 FIRST_ERROR_TIMEOUT_SECONDS = 3.0  # The cluster may still be electing a leader after the previous fault.
 LATER_WRITES = 5
@@ -67,7 +69,8 @@ def names_write_fault(name: str) -> bool:
 
 def sample_write_fault(variant: str, rng: Random) -> SampledFault:
     kind, _, target = variant.rpartition("-")
-    return SampledFault(kind, (target,), {"errors_ns": rng.choice(ERROR_DURATIONS_MS) * MILLISECOND})
+    duration_ms, delay_ms = rng.choice(ERROR_DURATIONS_MS), rng.choice(ERROR_DELAYS_MS)
+    return SampledFault(kind, (target,), {"errors_ns": duration_ms * MILLISECOND, "slow_ns": delay_ms * MILLISECOND})
 
 
 def run_write_fault(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
@@ -114,10 +117,11 @@ class _WriteFault:
 
     def _fail_writes(self) -> None:
         disks, steps = self._ctx.disks, self._lifecycle.steps
+        error = errno.ENOSPC if self._fault.kind == NO_SPACE else errno.EIO
         since_ns = steps.now_ns()
         for node in self._nodes:
             node.allow_exit(self._fault.id)
-            disks.begin_write_errors(node.name, errno.ENOSPC if self._fault.kind == NO_SPACE else errno.EIO)
+            disks.begin_write_errors(node.name, error, self._fault.parameters["slow_ns"] / SECOND)
         self._lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=WRITE_FAULT_MECHANISM)
         is_optional = self._fault.parameters.get(OPTIONAL_PARAMETER)
         timeout_seconds = FIRST_ERROR_TIMEOUT_SECONDS if is_optional else EFFECT_GRACE_SECONDS
