@@ -56,8 +56,11 @@ class OvsdbConnection:
 
     def change(self, *steps: object) -> None:
         """Runs OVSDB operations as one transaction. Raises `NotDone` if the server rejects one of them."""
-        for result in self.ask("Test", *steps):
+        for index, result in enumerate(self.ask("Test", *steps)):
             if result and "error" in result:
+                # An extra result is that of the commit (RFC 7047, 4.1.3), which may have reached a disk or a peer.
+                if index == len(steps) and result["error"] != "constraint violation":
+                    raise OSError(f"the commit failed: {result['error']}")
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:

@@ -110,6 +110,18 @@ def test_a_failed_ovsdb_select_is_an_error_of_the_store(
         ovsdb.Ovsdb().read(client, "key")
 
 
+def test_an_ovsdb_update_whose_commit_fails_has_an_unknown_outcome(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ovsdb.OvsdbConnection, "ask", lambda *_: [{}, {}, {}, {"error": "I/O error"}])
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        closing(ovsdb.OvsdbConnection(Node("n1", 1, *server.getsockname(), tmp_path))) as client,
+        pytest.raises(OSError, match="I/O error"),
+    ):
+        ovsdb.Ovsdb().cas(client, "key", "1", "2")
+
+
 def test_redis_does_not_connect_if_the_sentinel_knows_no_primary(
     import_adapter: Importer, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
