@@ -10,6 +10,7 @@ from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.faults.step import LEADER_LINE, RECORDING_DELAY_NS, Effect, FaultStep, format_clause
+from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_KINDS
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.output import quote_exit
@@ -243,8 +244,10 @@ def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: 
     """Says what was in force at the node throughout an operation, or what interrupted it."""
     node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
     in_force = [step for step in steps if step.spans(start_ns - RECORDING_DELAY_NS, end_ns)]
-    if not operation.is_read and any(step.effect is Effect.DISK_ERROR and node in step.nodes for step in in_force):
-        return " while its syncs failed"
+    disk_fault_ids = {step.fault_id for step in in_force if step.effect is Effect.DISK_ERROR and node in step.nodes}
+    if disk_fault_ids and not operation.is_read:
+        is_write_fault = any(fault.id in disk_fault_ids and fault.kind in WRITE_FAULT_KINDS for fault in run.faults)
+        return " during that disk fault" if is_write_fault else " while its syncs failed"
     cuts = [step for step in in_force if step.effect is Effect.CUT_OFF]
     cut_peers = {peer for step in cuts for peer in step.list_affected_peers(node)}
     if peers := list_unreachable_required_peers(run, node, sorted(cut_peers)):

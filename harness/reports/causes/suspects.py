@@ -18,6 +18,7 @@ from pathlib import PurePath
 
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.faults.step import FINAL_RESTART_ID, RECORDING_DELAY_NS, Effect, FaultStep
+from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_KINDS
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import (
@@ -101,6 +102,7 @@ class Suspects:
         self.needs_no_fault = experiment is not None and experiment.conclusion == Conclusion.NEEDS_NO_FAULT
         self._sufficient_ids = experiment.sufficient_fault_ids if experiment else ()
         self.sufficient_places = experiment.sufficient_places if experiment else ()
+        self._write_fault_ids = {fault.id for fault in run.faults if fault.kind in WRITE_FAULT_KINDS}
         self.victims = _find_victims(run, incident)
         self._roles = {run.role_of(node) for node in self.victims}
         self._peers = {node for node in run.nodes if run.role_of(node) in self._roles} | {incident.writer}
@@ -122,7 +124,7 @@ class Suspects:
                 for reach, step in reaches
                 if (reach is best and self._has_come_with(step, closest)) or self._has_prepared(step, closest)
             ]
-            if closest.is_follow_up:
+            if closest.is_follow_up or self._list_failed_writes(closest):
                 episode += [step for step in self._list_exposed(closest) if step not in (*ordered, *episode)]
             ordered += sorted(episode, key=partial(self._rank_in_episode, best))
             reaches = [(reach, step) for reach, step in reaches if step not in episode]
@@ -156,7 +158,14 @@ class Suspects:
         nodes = self.victims.intersection(restart.nodes if restart.takes_nodes_down else ())
         earlier = [step for step in self._steps if step.takes_nodes_down and step.start_ns < restart.start_ns]
         latest = {node: step for step in earlier for node in step.nodes}
-        return [step for step in earlier if any(step.lost_files.get(node) and latest[node] is step for node in nodes)]
+        cuts = [step for step in earlier if any(step.lost_files.get(node) and latest[node] is step for node in nodes)]
+        return self._list_failed_writes(restart) or cuts
+
+    def _list_failed_writes(self, restart: FaultStep) -> list[FaultStep]:
+        """Returns the errors of a write fault, if this is its restart. The node may have served well in between."""
+        if restart.effect is not Effect.KILL or restart.fault_id not in self._write_fault_ids:
+            return []
+        return [step for step in self._steps if step.fault_id == restart.fault_id and step.effect is Effect.DISK_ERROR]
 
     def find_reach(self, step: FaultStep) -> Reach:
         incident, window, update = self._incident, self.window, self._incident.update
