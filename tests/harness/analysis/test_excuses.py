@@ -19,7 +19,7 @@ def list_cells():
     header, *rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| ")]
     assert header[1:] == list(dying_store.DEATHS)
     return [
-        (re.search(r"`(\w+)`", row[0])[1], death, node, cell.split(", ")[index])
+        (re.search(r"`([\w:-]+)`", row[0])[1], death, node, cell.split(", ")[index])
         for row in rows
         for death, cell in zip(header[1:], row[1:], strict=True)
         for node, index in ((TARGET, 0), (BYSTANDER, -1))
@@ -33,7 +33,8 @@ def run(tmp_path):
 
 @pytest.mark.parametrize("fault, death, node, expected", list_cells())
 def test_table(run, fault, death, node, expected):
-    run.add_fault(fault, TARGET, 3, 5, "isolate-leader" if fault == "partition" else None)
+    fault, _, kind = fault.removesuffix("-one").partition(":")
+    run.add_fault(fault, TARGET, 3, 5, "isolate-leader" if fault == "partition" else kind)
     exposed_to = [f"{fault}-1"] if fault in {"disk", "memory"} and node == TARGET else []
     for fault_id in exposed_to:
         run.outputs[node].mark_exposure(fault_id)

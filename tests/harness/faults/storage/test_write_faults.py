@@ -1,0 +1,102 @@
+"""Tests the disk faults that a node lives through: which stores they catch, and where they are planned."""
+
+import json
+
+import pytest
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.failures.scenario_validation import find_scenario_problems
+from splitbrain.harness.faults.catalog import can_faults_overlap
+from splitbrain.harness.faults.storage.write_faults import is_write_fault
+from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness import short_write_store
+from tests.support.sampling import tiered_params
+
+OUTCOMES = {
+    "go-on": ("violation", "n1 ran out of disk space at `write log`, with a short write"),
+    "truncate": ("pass", "errors of writes through mmap, which the store uses for index"),
+    "exit": ("pass", "deliberate exit of n1"),
+    "segfault": ("violation", "SIGSEGV"),
+}
+
+
+def build_fault(node_ids):
+    parameters = {"order": node_ids, "errors_ns": SECOND // 2, "slow_ns": 0}
+    return Fault("disk-1", "disk", "no-space", ("all",), parameters, 2 * SECOND, 3 * SECOND)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not CAN_CUT_WRITES, reason="short writes need Linux 5.19")
+@pytest.mark.parametrize("after_error", tiered_params(list(OUTCOMES), gate=["go-on"]))
+def test_store_is_judged_by_what_it_does_after_a_short_write(tmp_path, splitbrain, after_error):
+    plan = Plan(
+        system=short_write_store.__file__,
+        options=(f"after_error={after_error}",),
+        nodes=1,
+        workloads=("append",),
+        faults=("disk",),
+        scheduled_faults=(build_fault(["n1"]),),
+        seconds=10.0,
+        rate=50.0,
+        skip_adapter_check=True,
+        out=str(tmp_path),
+    )
+    result = run_plan(plan, SilentProgress(), report=False)
+    outcome, text = OUTCOMES[after_error]
+    assert result.outcome == outcome, result.reasons
+    assert text in " ".join(splitbrain("show", str(result.run)).stdout.split())
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "cluster, is_expected", [("local", True), ("local", False), pytest.param("docker", True, marks=pytest.mark.docker)]
+)
+def test_builtin_store_survives_and_only_an_unexpected_fault_restarts_it_first(
+    tmp_path, monkeypatch, cluster, is_expected
+):
+    if not is_expected:
+        monkeypatch.setattr(cluster_lifecycle, "is_write_fault", lambda _fault: False)
+    faults = (build_fault(["n1", "n2", "n3"]),)
+    plan = Plan(
+        cluster=cluster, nodes=3, faults=("disk",), scheduled_faults=faults, seconds=15.0, rate=50.0, out=str(tmp_path)
+    )
+    result = run_plan(plan, SilentProgress(), report=False)
+    assert result.outcome == "pass", result.reasons
+    records = [json.loads(line)["evidence"] for line in (tmp_path / "latest/faults.jsonl").read_text().splitlines()]
+    effects = [record["effect"] for record in records if "effect" in record]
+    assert effects.index("disk errors") == (0 if is_expected else 1)
+    assert any(counts.get("short") for record in records for counts in record.get("writes", {}).values())
+
+
+@pytest.mark.parametrize("faults, expected", [(("chaos",), True), (("chaos", "-disk"), False)])
+def test_first_run_of_chaos_has_a_write_fault(faults, expected):
+    schedule = plan_chaos_schedule(validate_plan(Plan(nodes=3, faults=faults)), SearchHistory())
+    assert any(map(is_write_fault, schedule)) == expected
+
+
+def test_type_alone_keeps_its_kinds():
+    assert {fault.kind for fault in generate_scenario(Plan(faults=("disk",))).faults} == {"full", "failing-sync"}
+
+
+def test_named_write_fault_is_valid_and_runs_alone():
+    scenario = generate_scenario(Plan(faults=("disk:failing-writes-leader", "kill")))
+    assert not list(find_scenario_problems(scenario))
+    fault = next(filter(is_write_fault, scenario.faults))
+    assert fault.targets == ("leader",)
+    assert not any(can_faults_overlap(fault, other) for other in scenario.faults)
+
+
+def test_simulator_refuses_write_faults():
+    with pytest.raises(UsageError, match="need real nodes"):
+        validate_plan(Plan(cluster="sim", faults=("chaos", "disk:no-space-all")))
