@@ -21,7 +21,6 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH, REQUIRED_TYPES_BY_KIND
 from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
 from splitbrain.harness.faults.step import Effect, FaultStep
-from splitbrain.harness.faults.storage.write_faults import names_write_fault
 
 # Any other type gives only the condition with its name. The first condition is the type's own.
 CONDITIONS_BY_TYPE = {
@@ -71,8 +70,6 @@ def can_give(fault_name: str, condition: Condition) -> bool:
     names = tuple(name for simple in types for name in CONDITIONS_BY_TYPE.get(simple, (simple,)))
     if variants and f"{fault_type}:{variants[-1]}" == HOLD_WITH_KILL:
         names += (KILL,)
-    if names_write_fault(fault_name):
-        names = (fault_type, KILL)
     return condition in ConditionSet(faults=names).expand()
 
 
