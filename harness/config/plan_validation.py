@@ -78,8 +78,8 @@ def validate_plan(plan: Plan) -> Plan:
         remove_skipped_workloads(plan.workloads, plan.skip_requests, are_named=True)
     if plan.cluster == "sim":
         _validate_simulated_builds(plan)
-        if name := next(filter(names_write_fault, plan.faults), None):
-            raise UsageError(f"{name} {NEEDS_REAL_NODES}")
+        if write_fault := next(filter(names_write_fault, plan.faults), None):
+            raise UsageError(f"{write_fault} {NEEDS_REAL_NODES}")
     if not plan.workloads:
         raise UsageError("no workload was given; `splitbrain list workloads` shows them")
     if not FOLDER_NAME_PATTERN.fullmatch(plan.name):

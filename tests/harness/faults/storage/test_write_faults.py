@@ -3,17 +3,20 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.faults.catalog import can_faults_overlap
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.runner import cluster_lifecycle
-from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run import prepare_plan_adapter, run_plan
+from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.errors import UsageError
@@ -100,3 +103,13 @@ def test_named_write_fault_is_valid_and_runs_alone():
 def test_simulator_refuses_write_faults():
     with pytest.raises(UsageError, match="need real nodes"):
         validate_plan(Plan(cluster="sim", faults=("chaos", "disk:no-space-all")))
+
+
+@pytest.mark.parametrize("named", [(), ("disk:no-space-one",)])
+def test_store_that_need_not_survive_power_cuts_gets_write_faults_only_by_name(named):
+    plan = Plan(system=short_write_store.__file__, nodes=1, faults=("chaos", *named), workloads=("append",))
+    adapter = prepare_plan_adapter(plan, generate_scenario(Plan()).conditions, SilentProgress())
+    plan = validate_plan(fit_plan_to_adapter(plan, replace(adapter.capabilities, survives_power_cuts=False)))
+    kinds = allowed_variants_by_fault_type(plan)
+    assert set(kinds.get("disk", ())) == ({*named, "disk:failing-writes-one"} if named else set())
+    assert "crash:error" not in kinds["crash"]
