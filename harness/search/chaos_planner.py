@@ -68,6 +68,11 @@ TIME_SHARES = {"compound": 0.43, "crash": 0.33, MIXTURE: 0.11, WRITE_FAULT: 0.06
 MAX_CATCH_UP_SHARE = 0.2
 
 OPENING_CHOICES = 64  # A run begins with one of so many least tried kinds.
+# Write faults are too few to be among those often, but only an opening meets a cluster before its first snapshot.
+RUNS_PER_WRITE_FAULT_OPENING = 4
+# A shorter run may go without write faults, whose interception slows all of its writes. Such runs also show whether a
+# failure needs them.
+ALWAYS_WRITE_FAULTS_SECONDS = 60.0
 SYNC_FAULT_TYPES = (STALL.name, DISK.name)
 
 FAULTS_PER_MIXTURE = 3
@@ -192,6 +197,8 @@ class _EpisodePlanner:
         self._seconds_used = _compute_seconds_used(
             search_history, self._kinds_by_episode, MAX_CATCH_UP_SHARE * plan.seconds
         )
+        if len(self._seconds_used) > 1 and self._rng.random() > plan.seconds / ALWAYS_WRITE_FAULTS_SECONDS:
+            self._seconds_used.pop(WRITE_FAULT, None)
 
     def plan_all_episodes(self, required_kinds: Sequence[str]) -> list[Fault]:
         """Returns the faults of the whole run."""
@@ -236,11 +243,15 @@ class _EpisodePlanner:
 
     def _choose_opening_kind(self, required_kinds: Collection[str]) -> str | None:
         """Returns a different kind for each of consecutive seeds."""
-        kinds = sorted(set(chain(*self._kinds_by_episode.values())).difference(required_kinds))
+        write_faults = self._kinds_by_episode.get(WRITE_FAULT, [])
+        turn, position = divmod(self._plan.seed, RUNS_PER_WRITE_FAULT_OPENING)
+        if write_faults and not position:
+            return write_faults[turn % len(write_faults)]
+        kinds = sorted(set(chain(*self._kinds_by_episode.values())).difference(required_kinds, write_faults))
         kinds = [kind for kind in kinds if not FAULT_TYPES[parse_fault_type_from_name(kind)].damages_files]
         Random(0).shuffle(kinds)  # noqa: S311 - mixes the fault types, in the same way for all seeds
         choices = sorted(kinds, key=self._attempts_by_kind.__getitem__)[:OPENING_CHOICES]
-        return choices[self._plan.seed % len(choices)] if choices else None
+        return choices[(self._plan.seed - (turn if write_faults else 0)) % len(choices)] if choices else None
 
     def _choose_next_kind(self, planned_seconds: float) -> str:
         """Returns the first fault of an episode of the type that is furthest behind its share."""

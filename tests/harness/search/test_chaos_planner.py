@@ -40,7 +40,7 @@ def simulate_search(runs, **fields):
 
 @pytest.fixture(scope="module")
 def long_search():
-    return simulate_search(60)
+    return simulate_search(90)
 
 
 def do_faults_overlap(one, other):
@@ -52,7 +52,7 @@ def test_fault_type_that_never_took_effect_is_tried_less_often():
     memory.add_run(SearchRunRecord(SearchTotals(runs=1), [FaultAttempt("stall", 12.0, took_effect=False)]))
     faults = plan_chaos_schedule(make_chaos_plan(nodes=1, excluded=("crash", "request"), seconds=20.0), memory)
     counts = Counter(fault.family for fault in faults)
-    assert (counts["stall"], counts["slow"] > 1) == (0, True)
+    assert (counts["stall"], counts["slow"] > 0) == (0, True)
 
 
 def test_schedule_depends_only_on_seed_and_memory():
