@@ -26,7 +26,8 @@ from splitbrain.harness.util.progress import ProgressReporter, make_progress_rep
 # The overhead of a run is the time that it takes beyond its planned length. Chaos lengthens runs to make up for that.
 LOAD_PER_OVERHEAD = 5
 MAX_RUN_SECONDS = 120.0
-MIN_RUNS_PER_BUDGET = 15  # Only new runs vary the settings, and show what a failure needs.
+MIN_RUNS_PER_BUDGET = 4  # Only new runs vary the settings.
+MIN_RUNS_AFTER_VIOLATION = 15  # It takes many to show what a failure needs.
 RUN_DURATION_MARGIN = 1.2  # for predicting whether a run is the last one
 # The runs of chaos vary the conditions too, and the more so the longer it searches.
 EXPERIMENT_SHARE_OF_CHAOS = 1 / 6
@@ -154,5 +155,7 @@ def _choose_run_seconds(series: RunSeries, plan: Plan, overhead_seconds: float) 
     if is_fixed or math.isinf(series.budget_seconds):
         return plan.seconds
     remaining_seconds = series.budget_seconds - series.elapsed_seconds
-    limit_seconds = min(MAX_RUN_SECONDS, series.budget_seconds / MIN_RUNS_PER_BUDGET, remaining_seconds)
+    has_violation = any(result.outcome == Outcome.VIOLATION for result in series.results)
+    min_runs = MIN_RUNS_AFTER_VIOLATION if has_violation else MIN_RUNS_PER_BUDGET
+    limit_seconds = min(MAX_RUN_SECONDS, series.budget_seconds / min_runs, remaining_seconds)
     return max(plan.seconds, round(min(LOAD_PER_OVERHEAD * overhead_seconds, limit_seconds), 0))

@@ -28,12 +28,13 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND
+from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.clock import CLOCK
+from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
 from splitbrain.harness.faults.storage.disk import DISK
@@ -62,14 +63,14 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.43, "crash": 0.33, MIXTURE: 0.11, WRITE_FAULT: 0.06, "request": 0.05, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.43, "crash": 0.38, MIXTURE: 0.09, WRITE_FAULT: 0.05, "request": 0.03, "maintenance": 0.02}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.2
 
-OPENING_CHOICES = 64  # A run begins with one of so many least tried kinds.
-# Write faults are too few to be among those often, but only an opening meets a cluster before its first snapshot.
-RUNS_PER_WRITE_FAULT_OPENING = 4
+# Consecutive seeds open their runs with these in turn. Only an opening meets a cluster before its first snapshot.
+OPENINGS = (WRITE_FAULT, COMPOUND.name, MIXTURE, COMPOUND.name)
+MIN_OPENING_CHOICES = {WRITE_FAULT: 4, COMPOUND.name: 8, MIXTURE: 32}  # among the least tried kinds
 # A shorter run may go without write faults, whose interception slows all of its writes. Such runs also show whether a
 # failure needs them.
 ALWAYS_WRITE_FAULTS_SECONDS = 60.0
@@ -138,6 +139,16 @@ def _episode_type_of(kind: str) -> str:
         return WRITE_FAULT
     name = parse_fault_type_from_name(kind)
     return name if FAULT_TYPES[name].exclusive or FAULT_TYPES[name].hits_requests else MIXTURE
+
+
+def _weigh_kind(kind: str) -> float:
+    """Compound faults without restarts take half the time of the others."""
+    move = kind.rpartition(":")[2]
+    if parse_fault_type_from_name(kind) != COMPOUND.name:
+        return 1
+    if move in COARSE_COMPOUND_FAULTS:
+        return 0.9
+    return 1 if KILL.name in COMPOUND_FAULTS[move].fault_types else 2
 
 
 def _group_kinds(kinds: Iterable[str], key: Callable[[str], str]) -> dict[str, list[str]]:
@@ -243,15 +254,18 @@ class _EpisodePlanner:
 
     def _choose_opening_kind(self, required_kinds: Collection[str]) -> str | None:
         """Returns a different kind for each of consecutive seeds."""
-        write_faults = self._kinds_by_episode.get(WRITE_FAULT, [])
-        turn, position = divmod(self._plan.seed, RUNS_PER_WRITE_FAULT_OPENING)
-        if write_faults and not position:
-            return write_faults[turn % len(write_faults)]
-        kinds = sorted(set(chain(*self._kinds_by_episode.values())).difference(required_kinds, write_faults))
+        openings = [name if name in self._kinds_by_episode else MIXTURE for name in OPENINGS]
+        cycle, position = divmod(self._plan.seed, len(openings))
+        name = openings[position]
+        turn = cycle * openings.count(name) + openings[:position].count(name)
+        kinds = sorted(set(self._kinds_by_episode.get(name, ())).difference(required_kinds))
         kinds = [kind for kind in kinds if not FAULT_TYPES[parse_fault_type_from_name(kind)].damages_files]
+        if not kinds:
+            return None
         Random(0).shuffle(kinds)  # noqa: S311 - mixes the fault types, in the same way for all seeds
-        choices = sorted(kinds, key=self._attempts_by_kind.__getitem__)[:OPENING_CHOICES]
-        return choices[(self._plan.seed - (turn if write_faults else 0)) % len(choices)] if choices else None
+        max_attempts = sorted(self._attempts_by_kind[kind] for kind in kinds)[: MIN_OPENING_CHOICES[name]][-1]
+        choices = [kind for kind in kinds if self._attempts_by_kind[kind] <= max_attempts]
+        return choices[turn % len(choices)]
 
     def _choose_next_kind(self, planned_seconds: float) -> str:
         """Returns the first fault of an episode of the type that is furthest behind its share."""
@@ -302,11 +316,9 @@ class _EpisodePlanner:
         return all(fault.family != name for fault in faults)
 
     def _pick_least_tried(self, kinds: Sequence[str]) -> str:
-        """A kind that is listed twice is tried twice as often. The coarse compound faults come last in each round."""
-        scores = {}
-        for kind, weight in Counter(kinds).items():
-            place_in_round = 1 if kind.rpartition(":")[2] in COARSE_COMPOUND_FAULTS else 0.5
-            scores[kind] = (self._attempts_by_kind[kind] + place_in_round) / weight
+        """A kind that is listed twice is tried twice as often. Adding 0.5 lets weights order the untried kinds too."""
+        weights = {kind: count * _weigh_kind(kind) for kind, count in Counter(kinds).items()}
+        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._pick_lowest_scoring(scores, scores)
 
     def _plan_varied_fault(self, kind: str, start_ns: int) -> Fault:

@@ -14,7 +14,6 @@ import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import (
     RESTART_PHASES,
-    SERVING_PHASES,
     CrashAttempt,
     CrashChoice,
     NodePhase,
@@ -172,24 +171,34 @@ class CrashSeries:
             return
         is_still_behind = script.phase is NodePhase.CATCH_UP and not self.crashes[0].late
         phase = script.phase if is_still_behind or script.phase is NodePhase.QUORUM else NodePhase.RESTART
-        if self._parameters.falls_behind and script.phase in SERVING_PHASES and script.can_spare_victim:
+        if self._parameters.falls_behind and script.phase not in RESTART_PHASES and script.can_spare_victim:
             script.leave_victim_behind()
             phase = NodePhase.CATCH_UP
-        while True:
-            choice = self._choose_next_recovery_crash(phase)
-            point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
-            method = choice.method_at(point) if point else None
-            # The coverage statistics record a miss when the node never makes the system calls at which it should crash.
-            # Record a miss only if the crash was planned during a plain restart. If it was planned during catch-up, a
-            # miss means nothing: the node may not have been behind, and so had no reason to make those calls.
-            missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
-            attempt = CrashAttempt(
-                phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
-            )
-            self._ctx.crash_coverage.add_attempt(attempt)
-            if point is None or method is None:
-                return
-            self._apply_and_report_crash(Crash(phase, method, point, listening=point in self._startup_points))
+        while crash := self._await_recovery_crash(phase):
+            self._apply_and_report_crash(crash)
+            if crash.late:
+                phase = NodePhase.RESTART
+
+    def _await_recovery_crash(self, phase: NodePhase) -> Crash | None:
+        """Starts the node. If it recovers without making a chosen call, it may crash late, at its ordinary work."""
+        choice = self._choose_next_recovery_crash(phase)
+        if self._is_pinned:
+            may_be_late = any(crash.late for crash in self._pinned_crashes[len(self.crashes) :][:1])
+        else:
+            may_be_late = not any(crash.late for crash in self.crashes)
+        first_choice = _observe_without_crashing(phase) if self._is_pinned and may_be_late else choice
+        point, passed_points = self._run_phase_under_trap(first_choice, swap_majority=phase is NodePhase.QUORUM)
+        # During catch-up, a miss means nothing: the node may not have been behind.
+        missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
+        is_late = point is None and may_be_late and bool(choice.methods) and self._script.is_worth_continuing()
+        if is_late:
+            if not self._is_pinned:
+                choice = choose_crash_at_next_syscall(phase, self._methods)
+            point = self._await_late_crash_point(choice)
+        method = str(choice.method_at(point)) if point else self._methods[0]
+        attempt = CrashAttempt(phase, method, point, passed_points, missed_points, is_late, follow_up=True)
+        self._ctx.crash_coverage.add_attempt(attempt)
+        return Crash(phase, method, point, is_late, point in self._startup_points) if point else None
 
     def repeat_maintenance(self) -> None:
         """Repeats the store's maintenance actions, such as compaction, after a crash has interrupted one of them.
