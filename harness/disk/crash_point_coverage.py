@@ -101,12 +101,8 @@ MISS_COST = 6
 # this once, it does not do it again while a crash that is likely to find a bug is still available. A crash counts as
 # likely to find a bug if its cost (its rank; lower is better) is at most this value.
 PROMISING_COST = 2
-# To discover which system calls a node makes, the harness must let the node run. During that time, it allows only the
-# crashes with the very best rank (the lowest cost).
-#
-# This table allows crashes up to a higher cost during an admin command such as a compaction. The command is repeated
-# after a crash, so its remaining calls are still discovered.
-EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
+# While the harness lets a node run to discover its calls, it allows only crashes up to this cost.
+EXPLORATION_COST_LIMIT = 1
 # A busy node syncs its log so often that nearly every injected crash would happen at a log sync. So in about one out of
 # this many attempts, the harness waits for a rarer system call at which to crash the node.
 ATTEMPTS_PER_EXPLORATION = 4
@@ -120,7 +116,7 @@ PHASE_WEIGHTS = {
     # Crashing a node while it catches up on missed updates gets a high priority. That code rarely runs, so it tends to
     # have the most bugs.
     NodePhase.CATCH_UP: 0.7,
-    NodePhase.QUORUM: 1.0,
+    NodePhase.QUORUM: 1.2,
     NodePhase.LEADER: 1.0,  # Its crash also brings an election, and often leaves a log tail to overwrite.
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
     # node a second time while it restarts.
@@ -519,7 +515,7 @@ class CrashCoverage:
             cost_limit = RECOVERY_COST_SLACK + (cost_limit if cost_limit and is_explored else 0)
         elif cost_limit is None or self._should_explore_phase(phase, cost_limit):
             cheapest_unknown_cost = min(cheapest[call].cost for call in call_kinds)
-            cost_limit = max(cheapest_unknown_cost, EXPLORATION_COST_LIMITS.get(phase, 0))
+            cost_limit = max(cheapest_unknown_cost, EXPLORATION_COST_LIMIT)
         chosen_methods = {point: method for point, (method, cost) in cheapest.items() if cost <= cost_limit}
         wanted_points = tuple(point for point in reachable_costs if point in chosen_methods)
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)

@@ -25,6 +25,7 @@ MIN_SERVED_READS = 20
 MAX_READ_RATE = 200.0
 # For each wait, scaled up for slow stores. A correct leader may even refuse reads until an update arrives.
 MAX_WAIT_SECONDS = 3.0
+MAX_DRAIN_SECONDS = 0.3  # An update that takes longer is stuck since an earlier fault.
 
 
 class _Phase(Enum):
@@ -96,7 +97,8 @@ class FailoverLoad:
 
     def _enter(self, phase: _Phase, now_ns: int) -> None:
         self._phase = phase
-        wait_ns = round(MAX_WAIT_SECONDS * max(1.0, self._log.plan.time_scale) * SECOND)
+        wait_seconds = MAX_DRAIN_SECONDS if phase is _Phase.DRAINING else MAX_WAIT_SECONDS
+        wait_ns = round(wait_seconds * max(1.0, self._log.plan.time_scale) * SECOND)
         self._deadline_ns = now_ns + wait_ns
         if phase is _Phase.FAILING_OVER:
             self._first_update_deadline_ns = self._deadline_ns + wait_ns

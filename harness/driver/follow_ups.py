@@ -27,6 +27,7 @@ class _Pending(NamedTuple):
     effect: RareEffect
     sync_count: int
     deadline_ns: int
+    target: str
 
 
 def find_last_recovered_fault_id(log: RunLog) -> str:
@@ -59,7 +60,7 @@ class FollowUps:
         if pending is None or (now_ns < pending.deadline_ns and self._count_syncs(pending.node) < pending.sync_count):
             return None
         self._pending = None
-        return build_follow_up(self._log.plan, pending.node, fault_id, pending.effect.value, now_ns)
+        return build_follow_up(self._log.plan, pending.node, fault_id, pending.effect.value, now_ns, pending.target)
 
     def _choose(self, effects: list[tuple[str, RareEffect]], now_ns: int) -> _Pending | None:
         log = self._log
@@ -76,4 +77,12 @@ class FollowUps:
         leaders = {log.leader_before(NEVER_NS, role)[1] for role in log.plan.topology.roles_with_leader}
         node, effect = min(allowed, key=lambda each: (each[1] is not RareEffect.TORN_RECORD, each[0] in leaders))
         self._allowed_from_ns[effect] = now_ns + round(INTERVALS_NS[effect] * log.time_scale)
-        return _Pending(node, effect, self._count_syncs(node) + MIN_SYNCS, deadline_ns)
+        target = "all" if self._are_all_torn(node, allowed) else "one"
+        return _Pending(node, effect, self._count_syncs(node) + MIN_SYNCS, deadline_ns, target)
+
+    def _are_all_torn(self, node: str, effects: list[tuple[str, RareEffect]]) -> bool:
+        """Then they restart together, if that is allowed, so that none can repair what another one loses."""
+        log, role = self._log, self._log.plan.topology.role_of(node)
+        may_kill_all = role in list_restartable_roles(log.plan, "all", log.unsupported_fault_types)
+        are_torn = len(role.nodes) > 1 and all((name, RareEffect.TORN_RECORD) in effects for name in role.nodes)
+        return are_torn and may_kill_all and not role.limits_outages

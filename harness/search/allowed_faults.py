@@ -101,7 +101,7 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
             del kinds_by_type[HOLD.name]
         elif KILL.name not in excluded:
             kinds_by_type[HOLD.name].append(HOLD_WITH_KILL)
-    if DISK.name in kinds_by_type:
+    if DISK.name in kinds_by_type and KILL.name not in excluded:
         kinds_by_type[DISK.name] += _list_write_faults(plan)
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
@@ -132,6 +132,8 @@ def _list_write_faults(plan: Plan) -> list[str]:
     names = [f"{DISK.name}:{variant}" for variant in WRITE_FAULT_VARIANTS]
     if plan.nodes == 1:
         return [name for name in names if name.endswith("-one")]
+    if f"-{KILL.name}:all" in plan.faults:
+        names = [name for name in names if not name.endswith("-all")]
     return [name for name in names if plan.has_leader or not name.endswith("-leader")]
 
 

@@ -63,10 +63,10 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.43, "crash": 0.38, MIXTURE: 0.09, WRITE_FAULT: 0.05, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.41, "crash": 0.41, MIXTURE: 0.08, WRITE_FAULT: 0.05, "request": 0.03, "maintenance": 0.02}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
-MAX_CATCH_UP_SHARE = 0.2
+MAX_CATCH_UP_SHARE = 0.3
 
 # Consecutive seeds open their runs with these in turn. Only an opening meets a cluster before its first snapshot.
 OPENINGS = (WRITE_FAULT, COMPOUND.name, MIXTURE, COMPOUND.name)
@@ -84,7 +84,8 @@ FAILOVER_WITH_REQUESTS_PROBABILITY = 0.4
 # one tenth as often as the others. For example, stalling the disk has no effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
 # The faults that a run must have start after this fraction of it, when the store holds some data for them to affect.
-REQUIRED_KINDS_AFTER_SHARE = 0.2
+REQUIRED_KINDS_AFTER_SHARE = 0.05
+SHORT_RUN_SECONDS = 10.0  # A shorter run begins with them, since one other episode might fill it.
 # File damage can excuse a node's later crashes, so mixtures have it only after this fraction of the run.
 FILE_DAMAGE_AFTER_SHARE = 0.5
 
@@ -217,8 +218,10 @@ class _EpisodePlanner:
         faults: list[Fault] = []
         start_ns = round(max(WARM_UP_SECONDS, self._plan.opening_seconds) * SECOND)
         planned_seconds = 0.0
+        is_short = self._plan.seconds < SHORT_RUN_SECONDS * self._plan.time_scale
+        required_after_seconds = 0 if is_short else REQUIRED_KINDS_AFTER_SHARE * self._plan.seconds
         while planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
-            if pending_kinds and planned_seconds >= REQUIRED_KINDS_AFTER_SHARE * self._plan.seconds:
+            if pending_kinds and planned_seconds >= required_after_seconds:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_kinds.pop(0), start_ns)]
             elif kind := self._timer_faults.take_due_kind(planned_seconds):
                 fault = self._timer_faults.prolong(self._plan_fault_of_kind(kind, start_ns), start_ns)
@@ -269,11 +272,9 @@ class _EpisodePlanner:
 
     def _choose_next_kind(self, planned_seconds: float) -> str:
         """Returns the first fault of an episode of the type that is furthest behind its share."""
-        # Half of the next episode counts too. Otherwise a new search would begin with one of each type, however rare.
-        scores = {
-            name: (seconds + self._estimate_episode_seconds(name) / 2) / TIME_SHARES[name]
-            for name, seconds in self._seconds_used.items()
-        }
+        # Without the added time, a new search would begin with one episode of each type, however rare.
+        head_seconds = ASSUMED_SECONDS * self._plan.time_scale / 2
+        scores = {name: (seconds + head_seconds) / TIME_SHARES[name] for name, seconds in self._seconds_used.items()}
         episode_type = self._pick_lowest_scoring(scores, scores)
         simple_kind = self._choose_companion([], planned_seconds) if episode_type == MIXTURE else None
         return simple_kind or self._pick_least_tried(self._kinds_by_episode[episode_type])

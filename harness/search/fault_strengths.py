@@ -43,6 +43,7 @@ class FaultStrengths:
     def __init__(self, plan: Plan, search_history: SearchHistory, *, may_stop_clocks: bool) -> None:
         self._rng = Random(f"{plan.seed}/nemesis/strengths")  # noqa: S311 - not used for security
         self._may_stop_clocks = may_stop_clocks
+        self._may_kill_all = "-kill:all" not in plan.faults
         assumed_seconds = ASSUMED_FAILOVER_SECONDS * max(1.0, plan.time_scale)
         self._failover_seconds = estimate_failover(search_history.failover_seconds or [assumed_seconds])
 
@@ -55,7 +56,7 @@ class FaultStrengths:
                 failover_seconds=self._failover_seconds,
                 outlasts_failover=chance < LONG_STALL_PROBABILITY,
                 may_stop_clocks=self._may_stop_clocks and COMPOUND_FAULTS[fault.kind].wants_stopped_clocks,
-                restarts_peers=self._rng.random() < PEER_RESTART_PROBABILITY,
+                restarts_peers=self._may_kill_all and self._rng.random() < PEER_RESTART_PROBABILITY,
             )
             return replace(fault, parameters={**fault.parameters, **msgspec.to_builtins(parameters)})
         if fault.family == STALL.name and chance < LONG_STALL_PROBABILITY:

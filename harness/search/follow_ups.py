@@ -1,7 +1,7 @@
 """Plans the follow-ups of chaos: kills that make nodes recover from the files that earlier faults have left.
 
 A node may run well on files from which it cannot recover, such as a log with records behind a torn one. The *final
-restart* kills all nodes after the final reads (`harness/driver/final_restart.py`). Other follow-ups kill one node soon
+restart* kills all nodes after the final reads (`harness/driver/final_restart.py`). Other follow-ups kill nodes soon
 after a rare effect (`harness/driver/follow_ups.py`).
 """
 
@@ -73,10 +73,10 @@ def prepare_follow_ups(
     return tuple(schedule)
 
 
-def build_follow_up(plan: Plan, node: str, earlier_id: str, effect: str, now_ns: int) -> Fault:
-    """The target is `one`, so that it changes with the earlier fault's in the rounds of `replay` and `shrink`."""
+def build_follow_up(plan: Plan, node: str, earlier_id: str, effect: str, now_ns: int, target: str = "one") -> Fault:
+    """The target names no node, so that it changes with the earlier fault's in `replay` and `shrink`."""
     parameters = {**aim_at_role(plan.topology.role_of(node), node), FOLLOWS_PARAMETER: earlier_id, "effect": effect}
-    return Fault(earlier_id + FOLLOW_UP_SUFFIX, KILL.name, KILL.name, ("one",), parameters, now_ns, now_ns + 1)
+    return Fault(earlier_id + FOLLOW_UP_SUFFIX, KILL.name, KILL.name, (target,), parameters, now_ns, now_ns + 1)
 
 
 def aim_at_role(role: RoleLayout, first_node: str = "") -> dict[str, Any]:

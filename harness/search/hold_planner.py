@@ -22,7 +22,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.admin.maintenance import MAINTENANCE
 from splitbrain.harness.faults.admin.snapshot import SNAPSHOT
 from splitbrain.harness.faults.admin.transfer import TRANSFER
-from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, is_exclusive_fault
 from splitbrain.harness.faults.compound.catalog import makes_leader_sick
 from splitbrain.harness.faults.fault_type import copy_fault_without_parameters
 from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, KILL_KIND
@@ -83,7 +83,7 @@ class HoldPlanner:
         """Returns the episode, perhaps with holds that last as long. In a young search they leave the load as it is."""
         kinds = [kind for kind in self._weights if not kind.endswith(f":{KILL_KIND}")]
         is_mature = self._rng.random() < self._rate_maturity(planned_seconds)
-        is_suitable = is_mature or not any(FAULT_TYPES[fault.family].exclusive for fault in episode)
+        is_suitable = is_mature or not any(map(is_exclusive_fault, episode))
         is_suitable &= not any(map(makes_leader_sick, episode))  # An outage must have only one possible cause.
         if not kinds or not episode or not is_suitable or self._rng.random() >= ACCOMPANY_PROBABILITY:
             return list(episode)

@@ -65,6 +65,7 @@ async def kill_node_again_after_catch_up(script: Script, *, max_absence_seconds:
     if script.parameters.restarts_peers and is_far_behind:
         # A leader may keep the missing entries in memory, and send those instead. A restart clears its memory.
         script.undo(slow_links, script.kill(*script.other_nodes(node)))
+        await script.wait_until_serving(script.other_nodes(node))
         leader = await script.wait_for_leader(script.other_nodes(node))
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
