@@ -1,6 +1,6 @@
 """Measures how often chaos reaches the states in which bugs live, beside another revision of Splitbrain.
 
-Both revisions make fresh searches of correct stores, in pairs that start together. `state_counts.py` defines the
+Both revisions make fresh searches of correct stores, in pairs that start in turn. `state_counts.py` defines the
 states. The runs stay in the results folder.
 """
 

@@ -18,7 +18,7 @@ from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNCHANGED
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, makes_leader_sick
 from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.nodes.crashes.record import CrashKind
@@ -52,9 +52,9 @@ def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
     # These two explain nearly every kind of crash, since some stores give up by an assertion or by SIGSEGV.
     if crash.node in find_corrupted_nodes(log, crash.at_ns):
         return "its files had been damaged"
-    if name := next((name for name in crash.exposed_to if _can_exposure_explain(log, name, crash.kind)), None):
-        is_fault = any(fault.id == name for fault in log.schedule)  # Otherwise it is the start of a Compose project.
-        return f"a fault was set to fail its calls ({name})" if is_fault else FAILED_START
+    for name in crash.exposed_to:
+        if excuse := _explain_by_exposure(log, name, crash.kind):
+            return excuse
     may_be_deliberate = crash.kind in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT}
     if may_be_deliberate and (excuse := _explain_deliberate_exit(log, crash)):
         return excuse
@@ -68,10 +68,14 @@ def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
     return None
 
 
-def _can_exposure_explain(log: RunLog, fault_id: str, kind: CrashKind) -> bool:
-    """A failed write is an everyday error. A store may give up, but a memory error means that it has mishandled it."""
-    is_failed_write = any(fault.id == fault_id and is_write_fault(fault) for fault in log.schedule)
-    return not is_failed_write or kind is not CrashKind.MEMORY_ERROR
+def _explain_by_exposure(log: RunLog, name: str, kind: CrashKind) -> str | None:
+    fault = next((fault for fault in log.schedule if fault.id == name), None)
+    if fault is None:
+        return FAILED_START  # of a Compose project
+    # A store may give up on a full or hung disk, but a memory error means that it has mishandled that.
+    if kind is CrashKind.MEMORY_ERROR and (is_write_fault(fault) or makes_leader_sick(fault)):
+        return None
+    return f"its disk hung ({name})" if makes_leader_sick(fault) else f"a fault was set to fail its calls ({name})"
 
 
 def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:

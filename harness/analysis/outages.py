@@ -21,6 +21,7 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
 OUTAGE_RULE = "outage"
+OUTAGE_PREFIX = "outage: "
 
 
 def check_outages(log: RunLog) -> Iterator[Finding]:
@@ -50,9 +51,15 @@ def describe_outages(log: RunLog) -> Iterator[str]:
         if doubt := find_doubt(log, outage):
             yield f"not judged: {description}, but {doubt}"
         elif not outage.has_passed_control:
-            yield f"outage: {description}, nor once it was cut off entirely, so the cause may lie elsewhere"
+            yield f"{OUTAGE_PREFIX}{description}, nor once it was cut off entirely, so the cause may lie elsewhere"
         elif not _is_violation(log, outage):
-            yield f"outage: {description}; the adapter does not declare `{COMPOUND_FAULTS[outage.fault.kind].promise}`"
+            promise = COMPOUND_FAULTS[outage.fault.kind].promise
+            yield f"{OUTAGE_PREFIX}{description}; the adapter does not declare `{promise}`"
+
+
+def list_tolerated_outages(log: RunLog) -> list[SickPeriod]:
+    """Later runs may skip these. If they skipped a violation too, they would pass."""
+    return [each for each in list_outages(log) if not find_doubt(log, each) and not _is_violation(log, each)]
 
 
 def find_doubt(log: RunLog, outage: SickPeriod) -> str | None:

@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from splitbrain.harness.analysis.outages import OUTAGE_PREFIX
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
@@ -22,7 +23,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
-from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.output.markdown import format_github_annotations, summarize_caveats_by_store
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
@@ -193,6 +194,8 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
         *(f"{store}: {format_fault_coverage_headline(coverage)}" for store, coverage in coverage_maps.items()),
         *(f"{store}: {line}" for store, coverage in coverage_maps.items() for line in describe_avoidance(coverage)),
     )
+    caveats = [f"{store}: {line}" for store, lines in summarize_caveats_by_store(report).items() for line in lines]
+    print_lines_with_label("caveats", *(line for line in caveats if OUTAGE_PREFIX in line))
     role_tables = tabulate_node_fault_coverage_by_store(report.results)
     print_lines_with_label(
         "never hit", *(f"{store}: {line}" for store, table in role_tables.items() for line in table.never_hit)

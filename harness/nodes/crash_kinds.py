@@ -16,6 +16,7 @@ MEMORY_SIGNALS = frozenset({signal.SIGSEGV, signal.SIGBUS})
 ABORT_SIGNALS = frozenset({signal.SIGABRT, signal.SIGILL, signal.SIGTRAP})
 CRASH_SIGNALS = MEMORY_SIGNALS | ABORT_SIGNALS | {signal.SIGFPE}
 LAST_WORDS_LINES = 5
+REDIS_PANIC = "Guru Meditation: "
 
 FAILED_ASSERTION = re.compile(
     r"(?i:\bassert(ion)?\b.*\b(fail|violat)|\bfailed ?assert)|AssertionError|Invariant failure"
@@ -41,6 +42,8 @@ def classify_crash(crash: Crash, fields: Mapping[str, Any]) -> CrashKind:
         text = "\n".join([text, fields.get("first_error", ""), *fields.get("last_lines", ())[-LAST_WORDS_LINES:]])
     if FAILED_ASSERTION.search(text):
         return CrashKind.ASSERTION
+    if exit_signal in MEMORY_SIGNALS and REDIS_PANIC in text:
+        return CrashKind.ABORT
     if exit_signal in MEMORY_SIGNALS or MEMORY_ERROR.search(text):
         return CrashKind.MEMORY_ERROR
     if exit_signal == signal.SIGFPE or crash.kind is CrashKind.ASSERTION:

@@ -55,6 +55,7 @@ from splitbrain.harness.search.allowed_faults import should_track_faults_across_
 from splitbrain.harness.search.avoidance import list_avoided, steer_plan
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
+from splitbrain.harness.search.known_outages import list_known_outages
 from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -253,6 +254,8 @@ def _create_run_log(
     if search_history:
         log.expected_signatures |= collect_signatures(search_history.observations)
         log.earlier_places = search_history.places
+        for kind in list_known_outages(scenario.plan, search_history):
+            log.caveats.append(f"not tested: {kind}, under which an earlier run had an outage")
     return log
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from statistics import median_low
 
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.faults.compound.catalog import COMPOUND
@@ -14,13 +14,17 @@ from splitbrain.harness.search.history import SearchHistory
 REPEAT_AFTER_SECONDS = 1200  # of load, times `time_scale`; an outage then takes about 2 % of a search
 
 
+def list_known_outages(plan: Plan, search_history: SearchHistory) -> list[str]:
+    """Returns the kinds that chaos leaves out: those with a recent outage, unless `--faults` names them."""
+    since_seconds = search_history.totals.seconds - REPEAT_AFTER_SECONDS * max(1.0, plan.time_scale)
+    recent = {kind for kind, seconds in search_history.outages.items() if seconds > since_seconds}
+    return sorted(recent.difference(plan.faults, plan.kept_faults)) if CHAOS in plan.faults else []
+
+
 def drop_known_outages(
     kinds_by_type: dict[str, list[str]], plan: Plan, search_history: SearchHistory
 ) -> dict[str, list[str]]:
-    """Leaves out the kinds with a recent outage, unless `--faults` names them."""
-    since_seconds = search_history.totals.seconds - REPEAT_AFTER_SECONDS * max(1.0, plan.time_scale)
-    recent = {kind for kind, seconds in search_history.outages.items() if seconds > since_seconds}
-    dropped = recent.difference(plan.faults, plan.kept_faults)
+    dropped = list_known_outages(plan, search_history)
     remaining = {name: [kind for kind in kinds if kind not in dropped] for name, kinds in kinds_by_type.items()}
     return {name: kinds for name, kinds in remaining.items() if kinds} or kinds_by_type
 

@@ -11,7 +11,7 @@ import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.corrupted_nodes import list_file_damage_events
-from splitbrain.harness.analysis.outages import find_doubt
+from splitbrain.harness.analysis.outages import list_tolerated_outages
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.sick_periods import list_outages
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
@@ -84,7 +84,7 @@ def summarize_faults_tried_in_run(
         _list_damaged_files(log),
         request_tries=count_request_tries(log.history) if is_checked else {},
         failover_seconds=[each for step in log.fault_steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
-        outages=[format_fault_type_and_variant(each.fault) for each in list_outages(log) if not find_doubt(log, each)],
+        outages=[format_fault_type_and_variant(each.fault) for each in list_tolerated_outages(log)],
         places=log.places if is_checked else PlaceCounts(),
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
