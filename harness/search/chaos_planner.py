@@ -28,13 +28,12 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.clock import CLOCK
-from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_chosen_nodes
 from splitbrain.harness.faults.storage.disk import DISK
@@ -63,7 +62,7 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.41, "crash": 0.41, MIXTURE: 0.08, WRITE_FAULT: 0.05, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.38, "crash": 0.46, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.3
@@ -140,16 +139,6 @@ def _episode_type_of(kind: str) -> str:
         return WRITE_FAULT
     name = parse_fault_type_from_name(kind)
     return name if FAULT_TYPES[name].exclusive or FAULT_TYPES[name].hits_requests else MIXTURE
-
-
-def _weigh_kind(kind: str) -> float:
-    """Compound faults without restarts take half the time of the others."""
-    move = kind.rpartition(":")[2]
-    if parse_fault_type_from_name(kind) != COMPOUND.name:
-        return 1
-    if move in COARSE_COMPOUND_FAULTS:
-        return 0.9
-    return 1 if KILL.name in COMPOUND_FAULTS[move].fault_types else 2
 
 
 def _group_kinds(kinds: Iterable[str], key: Callable[[str], str]) -> dict[str, list[str]]:
@@ -317,9 +306,11 @@ class _EpisodePlanner:
         return all(fault.family != name for fault in faults)
 
     def _pick_least_tried(self, kinds: Sequence[str]) -> str:
-        """A kind that is listed twice is tried twice as often. Adding 0.5 lets weights order the untried kinds too."""
-        weights = {kind: count * _weigh_kind(kind) for kind, count in Counter(kinds).items()}
-        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
+        """A kind that is listed twice is tried twice as often. The coarse compound faults come last in each round."""
+        scores = {}
+        for kind, weight in Counter(kinds).items():
+            place_in_round = 1 if kind.rpartition(":")[2] in COARSE_COMPOUND_FAULTS else 0.5
+            scores[kind] = (self._attempts_by_kind[kind] + place_in_round) / weight
         return self._pick_lowest_scoring(scores, scores)
 
     def _plan_varied_fault(self, kind: str, start_ns: int) -> Fault:

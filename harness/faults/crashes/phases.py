@@ -39,6 +39,7 @@ UPDATES_AS_LEADER = 25
 MANY_UPDATES = 150
 MANY_UPDATES_TIMEOUT_SECONDS = 4.0
 MAX_ABSENCE_SECONDS = 6.0
+LOADING_SECONDS = 0.7  # A store may listen before it has loaded its data.
 # How long a crash fault waits, before it begins, for a node that exited unexpectedly to come back.
 HEALTH_TIMEOUT_SECONDS = 2.0
 # The time that must pass after a node's last unexpected exit before the node counts as healthy. An open port does not
@@ -142,7 +143,7 @@ class CrashScript:
         try:
             self.start_nodes(self._others)
             self.wait_until(lambda: node.is_serving or node.is_down, STEP_TIMEOUT_SECONDS)
-            self.await_updates(1)  # A store may listen before it has loaded its data.
+            self._await_acknowledgements(1, LOADING_SECONDS * self._lifecycle.time_scale, lambda: False)
             calls = disks.trap_state(node.name).seen
         finally:
             disks.disarm_trap(node.name)
