@@ -546,7 +546,7 @@ class CrashCoverage:
         violation_costs = self._record.violation_costs(phase)
         if record.points and all(violation_costs[point] for point in record.points):
             weight *= FAILING_PHASE_WEIGHT_FACTOR
-        count = record.selection_counts.get(fault_kind, 0) + 0.2 + 0.6 * self._draw_fraction(phase)
+        count = record.selection_counts.get(fault_kind, 0) + 0.1 + 0.8 * self._draw_fraction(phase)
         if fault_kind in KILLING_FAULT_KINDS:
             # Otherwise power cuts would go through the same phases as the kills just before them.
             count += sum(record.selection_counts.get(kind, 0) for kind in KILLING_FAULT_KINDS - {fault_kind}) / 2

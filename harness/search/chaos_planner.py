@@ -28,7 +28,7 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND
+from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
@@ -62,7 +62,12 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.38, "crash": 0.46, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.42, "crash": 0.42, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
+# The compound faults that reach the most states in a second, and the one that reaches the fewest. The others have 1.
+MOVE_WEIGHTS = {
+    **dict.fromkeys(("handover", "deposed-leader", "followers-lose-power", "all-disks-fail", "relapse"), 2.5),
+    "swizzle": 0.5,
+}
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.3
@@ -306,11 +311,9 @@ class _EpisodePlanner:
         return all(fault.family != name for fault in faults)
 
     def _pick_least_tried(self, kinds: Sequence[str]) -> str:
-        """A kind that is listed twice is tried twice as often. The coarse compound faults come last in each round."""
-        scores = {}
-        for kind, weight in Counter(kinds).items():
-            place_in_round = 1 if kind.rpartition(":")[2] in COARSE_COMPOUND_FAULTS else 0.5
-            scores[kind] = (self._attempts_by_kind[kind] + place_in_round) / weight
+        """A kind that is listed twice is tried twice as often. Adding 0.5 lets weights order the untried kinds too."""
+        weights = {kind: count * MOVE_WEIGHTS.get(kind.rpartition(":")[2], 1) for kind, count in Counter(kinds).items()}
+        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._pick_lowest_scoring(scores, scores)
 
     def _plan_varied_fault(self, kind: str, start_ns: int) -> Fault:

@@ -48,8 +48,6 @@ OPERATOR_TYPES = frozenset({"members", "transfer"})
 # The plain name `compound` lacks these moves, so that seeds keep their faults.
 EXTRA_COMPOUND_FAULTS = tuple(move.name for move in (*operator_scenarios.MOVES, *sick_leader_scenarios.MOVES))
 BASIC_COMPOUND_FAULTS = tuple(name for name in DEFAULT_COMPOUND_FAULTS if name not in EXTRA_COMPOUND_FAULTS)
-# Random partitions reach the states of these too, so chaos plays the others first.
-COARSE_COMPOUND_FAULTS = frozenset({"handover", "swizzle", "lagging-follower"})
 
 MAX_SEED = 2**31
 

@@ -196,10 +196,12 @@ class CrashSeries:
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
-        method = str(choice.method_at(point)) if point else self._methods[0]
-        attempt = CrashAttempt(phase, method, point, passed_points, missed_points, is_late, follow_up=True)
+        method = choice.method_at(point) if point else None
+        attempt = CrashAttempt(
+            phase, method or self._methods[0], point, passed_points, missed_points, is_late, follow_up=True
+        )
         self._ctx.crash_coverage.add_attempt(attempt)
-        return Crash(phase, method, point, is_late, point in self._startup_points) if point else None
+        return Crash(phase, method, point, is_late, point in self._startup_points) if point and method else None
 
     def repeat_maintenance(self) -> None:
         """Repeats the store's maintenance actions, such as compaction, after a crash has interrupted one of them.

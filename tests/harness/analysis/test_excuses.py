@@ -6,6 +6,8 @@ import re
 import pytest
 
 from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.nodes.crash_kinds import classify_crash
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
 from tests.support.harness import dying_store
 from tests.support.harness.scripted_run import NIL, PANIC, ScriptedRun
 from tests.support.source_tree import ROOT
@@ -29,6 +31,10 @@ def list_cells():
 @pytest.fixture
 def run(tmp_path):
     return ScriptedRun(tmp_path)
+
+
+def test_panic_of_redis_6_is_no_memory_error_although_it_ends_in_sigsegv():
+    assert classify_crash(Crash(message="Guru Meditation: cannot write #aof.c:12"), {"code": -11}) is CrashKind.ABORT
 
 
 @pytest.mark.parametrize("fault, death, node, expected", list_cells())

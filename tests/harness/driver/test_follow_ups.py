@@ -25,11 +25,11 @@ PAUSES = tuple(
 )
 
 
-def record_schedule(plan: Plan, syncs_per_second: int) -> tuple[Fault, ...]:
-    """Every fault tears a record at the leader n2 and at n3."""
+def record_schedule(plan: Plan, syncs_per_second: int, torn: tuple[str, ...] = ("n2", "n3")) -> tuple[Fault, ...]:
+    """Every fault tears a record at the `torn` nodes. The leader is n2."""
     cluster, log = FakeCluster(plan.node_ids), create_empty_run_log(plan, PAUSES)
     loop = create_run_loop_state(plan, cluster, MemoryRecording(), log, SilentProgress())
-    effects = [("n2", RareEffect.TORN_RECORD), ("n3", RareEffect.TORN_RECORD)]
+    effects = [(node, RareEffect.TORN_RECORD) for node in torn]
     loop.follow_ups = FollowUps(log, lambda: effects, lambda _node: cluster.now() * syncs_per_second // SECOND)
     run_all_test_phases(loop)
     return build_fault_schedule_for_replay(log)
@@ -42,6 +42,11 @@ def test_follower_works_and_restarts_once_before_the_next_episode(syncs_per_seco
     assert resolve_targets(kill, "n2", PLAN.node_ids) == ("n3",)
     assert kill.at / SECOND == pytest.approx(2 + work_seconds, abs=0.15)
     assert second.at > kill.until
+
+
+@pytest.mark.parametrize("faults, target", [(("chaos",), "all"), (("chaos", "-kill:all"), "one")])
+def test_nodes_restart_together_if_all_are_torn(faults: tuple[str, ...], target: str) -> None:
+    assert record_schedule(replace(PLAN, faults=faults), 10, PLAN.node_ids)[1].targets == (target,)
 
 
 @pytest.mark.parametrize("exclusion", ["-kill", "-kill:one"])

@@ -76,10 +76,11 @@ def invoke_run(*arguments, start_seconds=None):
     "options, overhead_seconds, lengths",
     [
         ("--faults chaos --budget 20m", 10, [30, *[50] * 19]),
-        ("--faults chaos --budget 20m", 40, [30, *[80] * 9, 30]),
+        ("--faults chaos --budget 20m", 40, [30, *[120] * 7]),
         ("--faults chaos --budget 20m", 2, [30] * 37),
         ("--faults chaos --budget 20m --time 30", 10, [30] * 30),
-        ("--faults chaos --budget 5m", 10, [30] * 7),
+        ("--faults chaos --budget 5m", 10, [30, *[50] * 4]),
+        ("--faults chaos --budget 2m", 10, [30] * 3),
         ("--faults kill --budget 20m", 10, [30] * 30),
     ],
 )

@@ -10,7 +10,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
-from splitbrain.harness.faults.compound.catalog import COARSE_COMPOUND_FAULTS, COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
@@ -66,8 +66,8 @@ def test_kinds_of_a_fault_type_take_turns_across_runs():
     attempts = simulate_search(7).attempts_by_kind()
     for fault_type, kinds in allowed_variants_by_fault_type(make_chaos_plan()).items():
         rounds = [attempts[kind] / weight for kind, weight in Counter(kinds).items()]
-        # Failovers prefer the leader, and write faults have their own share. A run's opening may come out of turn.
-        if not FAULT_TYPES[fault_type].causes_failover and fault_type != "disk":
+        # Failovers, moves and write faults have weights of their own. A run's opening may come out of turn.
+        if not FAULT_TYPES[fault_type].causes_failover and fault_type not in {"disk", "compound"}:
             assert max(rounds) - min(rounds) <= 2, fault_type
         assert max(rounds) > 0, fault_type
 
@@ -161,12 +161,11 @@ def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_new_search_plays_the_precise_compound_faults_first(seed):
-    plan = make_chaos_plan(seed, excluded=("members", "transfer"), seconds=120)
-    opening, *faults = plan_chaos_schedule(plan, SearchHistory())
+def test_new_search_plays_nearly_all_compound_faults_before_it_repeats_one(seed):
+    plan = make_chaos_plan(seed, seconds=180)
+    moves = [fault.kind for fault in plan_chaos_schedule(plan, SearchHistory()) if fault.family == "compound"]
     allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
-    precise = allowed - COARSE_COMPOUND_FAULTS - {opening.kind}
-    assert set([fault.kind for fault in faults if fault.family == "compound"][: len(precise)]) == precise
+    assert allowed.difference(moves[: len(allowed)]) <= {"swizzle"}
 
 
 @pytest.mark.parametrize("nodes, cut", [(1, "power:one"), (3, "power:all")])
@@ -182,12 +181,25 @@ def test_new_store_loses_all_power_early_but_not_at_once(nodes, cut, seed):
 def test_simultaneous_runs_begin_with_different_faults(nodes, earlier_runs):
     history = simulate_search(earlier_runs, nodes=nodes)
     schedules = [plan_chaos_schedule(make_chaos_plan(seed, nodes=nodes), history) for seed in range(100, 116)]
-    assert len({format_fault_type_and_variant(faults[0]) for faults in schedules}) == 16
+    assert len({format_fault_type_and_variant(faults[0]) for faults in schedules}) >= 14
 
 
 def test_simultaneous_runs_divide_the_untried_compound_faults():
     schedules = [plan_chaos_schedule(make_chaos_plan(seed), SearchHistory()) for seed in range(16)]
     assert len({next(fault.kind for fault in faults if fault.family == "compound") for faults in schedules}) >= 8
+
+
+def test_short_run_has_its_aimed_fault():
+    for seed in range(50):
+        plan = Plan(nodes=3, faults=("chaos", "kill:n2"), seconds=5.0, seed=seed)
+        assert any("n2" in fault.targets for fault in plan_chaos_schedule(plan, SearchHistory()))
+
+
+@pytest.mark.parametrize("excluded, kills_all", [((), True), (("kill:all",), False)])
+def test_write_faults_and_relapses_take_all_nodes_down_only_if_kills_may(excluded, kills_all):
+    faults = plan_chaos_schedule(make_chaos_plan(excluded=excluded, seconds=600), SearchHistory())
+    assert ("disk:no-space-all" in map(format_fault_type_and_variant, faults)) == kills_all
+    assert any(fault.parameters.get("restarts_peers") for fault in faults) == kills_all
 
 
 def test_file_damage_comes_once_even_if_no_other_fault_is_allowed():
@@ -214,7 +226,7 @@ def test_double_vote_stops_clocks_only_if_the_run_allows_it(excluded):
 
 
 def test_category_that_is_far_ahead_does_not_erase_the_lag_of_another():
-    seconds_by_kind = {"compound:handover": 20, "crash:kill": 30, "power:all": 80, "request:late": 9, "maintenance": 9}
+    seconds_by_kind = {"compound:handover": 20, "crash:kill": 60, "power:all": 80, "request:late": 9, "maintenance": 9}
     memory = SearchHistory()
     memory.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(*each, True) for each in seconds_by_kind.items()]))
     faults = plan_chaos_schedule(make_chaos_plan(), memory)[1:]

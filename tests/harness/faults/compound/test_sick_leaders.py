@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.excuses import CrashFacts, find_excuse
 from splitbrain.harness.analysis.sick_periods import list_outages, list_sick_periods
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
@@ -14,6 +15,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.driver.sick_leaders import would_repeat_outage
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_log_file import read_run_log
@@ -88,6 +90,16 @@ def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stu
     assert not summarize_faults_tried_in_run(log, analysis, "").outages
 
 
+@pytest.mark.parametrize(
+    "kind, excuse", [(CrashKind.ABORT, "its disk hung (compound-1)"), (CrashKind.MEMORY_ERROR, None)]
+)
+def test_hung_disk_excuses_giving_up_but_no_memory_error(stuck, kind, excuse):
+    facts = {"message": "", "is_reported_bug": False, "has_served": True, "fails_fast": False}
+    assert (
+        find_excuse(stuck, CrashFacts(node="n1", at_ns=SECOND, kind=kind, exposed_to=[HUNG_DISK.id], **facts)) == excuse
+    )
+
+
 def test_only_a_schedule_file_repeats_an_outage_within_a_run(stuck):
     generated = replace(stuck, plan=replace(stuck.plan, scheduled_faults=()))
     assert would_repeat_outage(generated, HUNG_DISK)
@@ -104,6 +116,9 @@ def test_chaos_repeats_an_outage_only_much_later_or_with_a_changed_store(stuck, 
         return {fault.kind for fault in faults} & {"hung-disk", "deaf-leader"}
 
     history.add_run(summarize_faults_tried_in_run(stuck, analyze_run(stuck), "old"))
+    assert "hung-disk" in plan_moves()  # A broken promise must fail the next search too.
+    tolerated = replace(stuck, promised_moves=[])
+    history.add_run(summarize_faults_tried_in_run(tolerated, analyze_run(tolerated), "old"))
     assert plan_moves() == {"deaf-leader"}
     assert "hung-disk" in plan_moves("compound:hung-disk")
     history.add_run(SearchRunRecord(SearchTotals(runs=1, seconds=seconds), [], fingerprint=fingerprint))

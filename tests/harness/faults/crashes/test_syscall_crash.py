@@ -55,6 +55,20 @@ def fire_traps(mock_disks):
     mock_disks.close_trap.return_value = SYNC_POINT
 
 
+def test_node_that_recovers_unharmed_crashes_late_once_and_so_does_its_replay(fake_nodes, mock_disks):
+    def crash_with(**parameters):
+        fire_traps(mock_disks)
+        mock_disks.cut_power.return_value = None
+        mock_disks.close_trap.side_effect = [SYNC_POINT, None, SYNC_POINT, None]
+        return run_crash(fake_nodes, "power", **parameters)
+
+    late_crash = {"phase": "restart", "method": "power cut before", "point": SYNC_POINT, "late": True}
+    saved = crash_with(phase="restart", method="power cut before", crashes=5)
+    assert saved["again"] == [late_crash]
+    first = {"phase": "restart", "method": "power cut before", "point": SYNC_POINT}
+    assert crash_with(**first, again=saved["again"])["again"] == [late_crash]
+
+
 def log_error_at_each_start(fake_nodes, name, folder, monkeypatch):
     node, start = fake_nodes.nodes[name], fake_nodes.machines[name].start
     node.output = NodeOutput(folder)
