@@ -78,17 +78,19 @@ def test_crashes_in_a_row_move_on_through_an_unknown_recovery():
 def test_kills_start_between_file_updates_and_try_each_point_before_a_second_method():
     points_by_phase = {NodePhase.RESTART: ("sync log", "create meta.new", "sync meta.new", "rename meta", "unlink old")}
     assert [(method, point) for _, point, method in simulate_crashes(CrashCoverage(), 6, points_by_phase)] == [
-        ("kill after", "rename meta"),
         ("kill before", "create meta.new"),
+        ("kill after", "rename meta"),
         ("kill after", "unlink old"),
         ("kill before", "sync log"),
         ("kill before", "sync meta.new"),
     ]
 
 
-def test_points_of_a_scratch_file_are_tried_late():
+def test_points_of_a_known_scratch_file_are_tried_late():
     points_by_phase = {NodePhase.RESTART: ("create probe", "unlink probe", "unlink key", "create key")}
-    points = [point for _, point, _ in simulate_crashes(CrashCoverage(), 3, points_by_phase)]
+    coverage = CrashCoverage()
+    coverage.add_attempt(CrashAttempt(NodePhase.RESTART, KILLS[0], None, points_by_phase[NodePhase.RESTART]))
+    points = [point for _, point, _ in simulate_crashes(coverage, 2, points_by_phase)]
     assert points == ["unlink key", "create key"]
 
 
@@ -120,7 +122,7 @@ def test_catch_up_starts_with_the_points_that_an_ordinary_restart_lacks():
 def test_rare_points_of_a_serving_node_are_tried_before_a_frequent_one():
     points_by_phase = {NodePhase.LEADER: ("sync log", "create snapshot", "rename snapshot")}
     points = [point for _, point, _ in simulate_crashes(CrashCoverage(), 4, points_by_phase)]
-    assert points == ["rename snapshot", "create snapshot", "sync log"]
+    assert points == ["create snapshot", "rename snapshot", "sync log"]
 
 
 def test_unreachable_points_cost_one_attempt_and_are_tried_again_in_a_later_run():
