@@ -50,6 +50,7 @@ from splitbrain.harness.search.allowed_faults import (
 from splitbrain.harness.search.fault_strengths import FaultStrengths
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
+from splitbrain.harness.search.kind_order import has_untried_moves, score_kinds
 from splitbrain.harness.search.known_outages import count_turns_by_kind, drop_known_outages
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
@@ -62,19 +63,15 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.42, "crash": 0.42, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
-# The compound faults that reach the most states in a second, and the one that reaches the fewest. The others have 1.
-MOVE_WEIGHTS = {
-    **dict.fromkeys(("handover", "deposed-leader", "followers-lose-power", "all-disks-fail", "relapse"), 2.5),
-    "swizzle": 0.5,
-}
+TIME_SHARES = {"compound": 0.36, "crash": 0.48, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
+UNTRIED_MOVES_BOOST = 2.2  # multiplies the share of the compound faults; the others catch up afterwards
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.3
 
 # Consecutive seeds open their runs with these in turn. Only an opening meets a cluster before its first snapshot.
 OPENINGS = (WRITE_FAULT, COMPOUND.name, MIXTURE, COMPOUND.name)
-MIN_OPENING_CHOICES = {WRITE_FAULT: 4, COMPOUND.name: 8, MIXTURE: 32}  # among the least tried kinds
+MIN_OPENING_CHOICES = {WRITE_FAULT: 4, COMPOUND.name: 6, MIXTURE: 32}  # among the least tried kinds
 # A shorter run may go without write faults, whose interception slows all of its writes. Such runs also show whether a
 # failure needs them.
 ALWAYS_WRITE_FAULTS_SECONDS = 60.0
@@ -260,8 +257,9 @@ class _EpisodePlanner:
         if not kinds:
             return None
         Random(0).shuffle(kinds)  # noqa: S311 - mixes the fault types, in the same way for all seeds
-        max_attempts = sorted(self._attempts_by_kind[kind] for kind in kinds)[: MIN_OPENING_CHOICES[name]][-1]
-        choices = [kind for kind in kinds if self._attempts_by_kind[kind] <= max_attempts]
+        scores = score_kinds(kinds, self._attempts_by_kind)
+        max_score = sorted(scores.values())[: MIN_OPENING_CHOICES[name]][-1]
+        choices = [kind for kind in kinds if scores[kind] <= max_score]
         return choices[turn % len(choices)]
 
     def _choose_next_kind(self, planned_seconds: float) -> str:
@@ -269,6 +267,8 @@ class _EpisodePlanner:
         # Without the added time, a new search would begin with one episode of each type, however rare.
         head_seconds = ASSUMED_SECONDS * self._plan.time_scale / 2
         scores = {name: (seconds + head_seconds) / TIME_SHARES[name] for name, seconds in self._seconds_used.items()}
+        if has_untried_moves(self._kinds_by_episode.get(COMPOUND.name, ()), self._attempts_by_kind):
+            scores[COMPOUND.name] /= UNTRIED_MOVES_BOOST
         episode_type = self._pick_lowest_scoring(scores, scores)
         simple_kind = self._choose_companion([], planned_seconds) if episode_type == MIXTURE else None
         return simple_kind or self._pick_least_tried(self._kinds_by_episode[episode_type])
@@ -311,9 +311,7 @@ class _EpisodePlanner:
         return all(fault.family != name for fault in faults)
 
     def _pick_least_tried(self, kinds: Sequence[str]) -> str:
-        """A kind that is listed twice is tried twice as often. Adding 0.5 lets weights order the untried kinds too."""
-        weights = {kind: count * MOVE_WEIGHTS.get(kind.rpartition(":")[2], 1) for kind, count in Counter(kinds).items()}
-        scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
+        scores = score_kinds(kinds, self._attempts_by_kind)
         return self._pick_lowest_scoring(scores, scores)
 
     def _plan_varied_fault(self, kind: str, start_ns: int) -> Fault:

@@ -71,7 +71,7 @@ REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall
 # stall.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
 # Chaos has as many power cuts as kills, since only they tear records.
-CHAOS_CRASH_VARIANTS = ("kill", "power") * 6 + ("error", "stall")
+CHAOS_CRASH_VARIANTS = ("kill", "power") * 8 + ("error", "stall")
 # `crash:minority` is a gentler form of `crash`. It always keeps a majority running, and uses no power cuts or I/O
 # errors.
 MINORITY_VARIANT = "minority"

@@ -161,11 +161,12 @@ def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_new_search_plays_nearly_all_compound_faults_before_it_repeats_one(seed):
+def test_new_search_plays_all_compound_faults_before_it_repeats_one(seed):
     plan = make_chaos_plan(seed, seconds=180)
     moves = [fault.kind for fault in plan_chaos_schedule(plan, SearchHistory()) if fault.family == "compound"]
     allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
-    assert allowed.difference(moves[: len(allowed)]) <= {"swizzle"}
+    assert set(moves[: len(allowed)]) == allowed
+    assert moves.index("paused-leader") < moves.index("relapse") < moves.index("swizzle")
 
 
 @pytest.mark.parametrize("nodes, cut", [(1, "power:one"), (3, "power:all")])
@@ -186,7 +187,7 @@ def test_simultaneous_runs_begin_with_different_faults(nodes, earlier_runs):
 
 def test_simultaneous_runs_divide_the_untried_compound_faults():
     schedules = [plan_chaos_schedule(make_chaos_plan(seed), SearchHistory()) for seed in range(16)]
-    assert len({next(fault.kind for fault in faults if fault.family == "compound") for faults in schedules}) >= 8
+    assert len({next(fault.kind for fault in faults if fault.family == "compound") for faults in schedules}) >= 7
 
 
 def test_short_run_has_its_aimed_fault():
