@@ -73,7 +73,7 @@ STARTUP_POINT_COST = 8
 MAX_SEED_COST = 3
 # A recovering node passes most of its calls only once, and a crash costs just one more start. So it crashes at the
 # first call that costs at most this much more than the cheapest, which may never come.
-RECOVERY_COST_SLACK = 3
+RECOVERY_COST_SLACK = 2
 # Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
 # Lowers the priority of crashing a node at a system call where it has already been crashed in another way. For example,
@@ -115,7 +115,7 @@ TYPICAL_POINT_FRACTION = 1 / 4
 PHASE_WEIGHTS = {
     # Crashing a node while it catches up on missed updates gets a high priority. That code rarely runs, so it tends to
     # have the most bugs.
-    NodePhase.CATCH_UP: 0.7,
+    NodePhase.CATCH_UP: 0.45,
     NodePhase.QUORUM: 1.2,
     NodePhase.LEADER: 1.0,  # Its crash also brings an election, and often leaves a log tail to overwrite.
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the

@@ -131,7 +131,7 @@ class FaultTiming:
 
     def _is_falling_behind(self, fault: Fault, now_ns: int) -> bool:
         """Returns whether the cluster serves during a long absence, which has not covered enough updates yet."""
-        if not fault.parameters.get(LONG_ABSENCE_PARAMETER) or is_exclusive_fault(fault):
+        if not fault.parameters.get(LONG_ABSENCE_PARAMETER):
             return False
         if (installed := self._log.steps_by_phase(fault.id).get(FaultPhase.INSTALLED)) is None:
             return False

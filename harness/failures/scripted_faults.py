@@ -43,7 +43,6 @@ SINGLE_CRASH_PARAMETERS: dict[str, Any] = {
     "promote": False,
     "restart_again": False,
     "survives": 0,
-    "falls_behind": False,
     "torn_bytes": 0,
 }
 """These parameters reduce a `crash` fault to its simplest form: the node crashes once, and then restarts normally."""

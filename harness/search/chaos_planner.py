@@ -63,8 +63,9 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.36, "crash": 0.48, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
-UNTRIED_MOVES_BOOST = 2.2  # multiplies the share of the compound faults; the others catch up afterwards
+TIME_SHARES = {"compound": 0.36, "crash": 0.46, MIXTURE: 0.09, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
+# Multiplies the share of compound faults while one is untried, and then that of mixtures while a fault type is.
+UNTRIED_BOOST = 2.2
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.3
@@ -267,8 +268,11 @@ class _EpisodePlanner:
         # Without the added time, a new search would begin with one episode of each type, however rare.
         head_seconds = ASSUMED_SECONDS * self._plan.time_scale / 2
         scores = {name: (seconds + head_seconds) / TIME_SHARES[name] for name, seconds in self._seconds_used.items()}
+        attempts_by_type = self._weighted_attempts_by_type()
         if has_untried_moves(self._kinds_by_episode.get(COMPOUND.name, ()), self._attempts_by_kind):
-            scores[COMPOUND.name] /= UNTRIED_MOVES_BOOST
+            scores[COMPOUND.name] /= UNTRIED_BOOST
+        elif MIXTURE in scores and not all(attempts_by_type[name] for name in self._simple_kinds):
+            scores[MIXTURE] /= UNTRIED_BOOST
         episode_type = self._pick_lowest_scoring(scores, scores)
         simple_kind = self._choose_companion([], planned_seconds) if episode_type == MIXTURE else None
         return simple_kind or self._pick_least_tried(self._kinds_by_episode[episode_type])

@@ -66,9 +66,8 @@ class FaultStrengths:
         if fault.family in {PAUSE.name, CLOG.name} and chance < SHORT_OUTAGE_PROBABILITY:
             return replace(fault, until=fault.at + self._draw_duration_ns(SHORT_FAILOVERS))
         if fault.family == CRASH.name:
-            fault = self._vary_crash(fault)
-        is_absence = fault.family == CRASH.name or FAULT_TYPES[fault.family].causes_failover
-        if is_absence and self._rng.random() < LONG_ABSENCE_PROBABILITY:
+            return self._vary_crash(fault)
+        if FAULT_TYPES[fault.family].causes_failover and self._rng.random() < LONG_ABSENCE_PROBABILITY:
             return replace(fault, parameters={**fault.parameters, LONG_ABSENCE_PARAMETER: True})
         return fault
 

@@ -92,10 +92,6 @@ class CrashScript:
         """Returns the crashed node, and all other nodes that this fault has killed along the way."""
         return list({self.victim.name: self.victim, **self._ever_killed}.values())
 
-    @property
-    def can_spare_victim(self) -> bool:
-        return self._minority_size > 0
-
     def await_healthy_cluster(self) -> bool:
         """Waits until all nodes are up and the cluster acknowledges an update. Returns False after a timeout.
 
@@ -114,16 +110,16 @@ class CrashScript:
         nodes are killed, so that the cluster has no majority without the target node.
         """
         self.kill_nodes([self.victim])
-        if not self.can_spare_victim:
+        if not self._minority_size:
             return
         if self.phase is NodePhase.CATCH_UP:
-            self.leave_victim_behind()
+            self._leave_victim_behind()
             return
         self.await_updates()
         if self.phase is NodePhase.QUORUM:
             self.kill_nodes(self._others[: self._minority_size])
 
-    def leave_victim_behind(self) -> None:
+    def _leave_victim_behind(self) -> None:
         """Lets the victim, which is down, miss so many updates that it should need a snapshot."""
         self._await_acknowledgements(MANY_UPDATES, MAX_ABSENCE_SECONDS, lambda: False)
         parameters = CrashParameters.from_fault(self._lifecycle.fault)

@@ -43,7 +43,6 @@ class CrashParameters(msgspec.Struct, frozen=True):
     max_crashes: int = msgspec.field(default=1, name="crashes")
     writes: bool = False  # whether to crash at a write(2)
     spares_majority: bool = False
-    falls_behind: bool = False  # whether a node that crashes while it serves then misses many updates
     restart_again: bool = False  # whether the node restarts once more after it has recovered
     promote: bool = False  # whether it is then made the leader
 

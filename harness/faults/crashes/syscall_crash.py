@@ -14,7 +14,6 @@ import msgspec
 
 from splitbrain.harness.disk.crash_point_coverage import (
     RESTART_PHASES,
-    SERVING_PHASES,
     CrashAttempt,
     CrashChoice,
     NodePhase,
@@ -172,9 +171,6 @@ class CrashSeries:
             return
         is_still_behind = script.phase is NodePhase.CATCH_UP and not self.crashes[0].late
         phase = script.phase if is_still_behind or script.phase is NodePhase.QUORUM else NodePhase.RESTART
-        if self._parameters.falls_behind and script.phase in SERVING_PHASES and script.can_spare_victim:
-            script.leave_victim_behind()
-            phase = NodePhase.CATCH_UP
         while crash := self._await_recovery_crash(phase):
             self._apply_and_report_crash(crash)
             if crash.late:

@@ -17,7 +17,7 @@ from splitbrain.harness.faults.fault_type import InvalidParameter
 
 # These parameters locate a crash: what the node is doing, how it is crashed, and at which system call.
 LOCATION_PARAMETERS = ("phase", "method", "point")
-BOOLEAN_PARAMETERS = ("falls_behind", "late", "listening", "promote", "restart_again", "spares_majority", "writes")
+BOOLEAN_PARAMETERS = ("late", "listening", "promote", "restart_again", "spares_majority", "writes")
 # The parameter `again` lists further crashes that follow a node's first crash. They may happen only while the node
 # restarts, or while it catches up with the leader.
 RECOVERY_PHASES = (NodePhase.RESTART, NodePhase.CATCH_UP)

@@ -65,7 +65,7 @@ def test_seeds_divide_the_untried_crashes_of_one_search_history():
 
 
 def test_crashes_in_a_row_move_on_through_an_unknown_recovery():
-    coverage, points, crashes = CrashCoverage(), ("create lock", "truncate log", "sync log"), []
+    coverage, points, crashes = CrashCoverage(), ("create lock", "rename meta", "sync log"), []
     for _ in points:
         choice = coverage.choose_recovery_crash(NodePhase.RESTART, POWER_CUTS)
         point = next(filter(choice.method_at, points))

@@ -231,20 +231,15 @@ def test_crash_with_writes_parameter_uses_plain_write_as_point(run_crash_fault):
 
 
 @pytest.mark.slow
-def test_node_that_falls_behind_after_its_crash_returns_to_restarted_peers(tmp_path):
-    parameters = {"order": ("n1", "n2", "n3"), "phase": "follower", "falls_behind": True, "torn_bytes": 5}
+def test_first_catch_up_learns_the_calls_of_a_start_from_a_peer(tmp_path):
+    parameters = {"order": ("n1", "n2", "n3"), "phase": "catch-up"}
     crash = Fault("crash-1", "crash", "power", ("one",), parameters, SECOND, SECOND + 1)
     plan = Plan(nodes=3, faults=("crash",), seconds=4.0, rate=200.0, scheduled_faults=(crash,), out=str(tmp_path))
     result = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
     assert result.outcome != Outcome.VIOLATION, result.reasons
-    evidence = [json.loads(line)["evidence"] for line in Path(result.run, "faults.jsonl").read_text().splitlines()]
-    outages = [
-        (each["effect"], len(each["nodes"])) for each in evidence if each.get("effect") in {"power cut", "killed"}
-    ]
-    assert outages == [("power cut", 1), ("killed", 2)]
-    assert any(each["lost"]["torn_paths"] for each in evidence if "lost" in each)
     points = json.loads(Path(result.run, "run.json").read_text())["crash_points"]
     assert ("restart", "rename starts") in {(point["phase"], point["point"]) for point in points}
+    assert "starts" not in read_saved_crash_parameters(result).get("point", "")
 
 
 def test_crash_does_not_start_while_a_node_is_down(fake_nodes, monkeypatch):

@@ -69,6 +69,13 @@ def test_node_that_recovers_unharmed_crashes_late_once_and_so_does_its_replay(fa
     assert crash_with(**first, again=saved["again"])["again"] == [late_crash]
 
 
+def test_power_cut_at_a_crash_point_can_tear_a_record(fake_nodes, mock_disks):
+    fire_traps(mock_disks)
+    mock_disks.cut_power.return_value = None
+    run_crash(fake_nodes, "power", **POWER_CUT_CRASH, torn_bytes=5)
+    mock_disks.cut_power.assert_called_once_with("n2", 0, torn_bytes=5)
+
+
 def log_error_at_each_start(fake_nodes, name, folder, monkeypatch):
     node, start = fake_nodes.nodes[name], fake_nodes.machines[name].start
     node.output = NodeOutput(folder)
