@@ -50,7 +50,7 @@ from splitbrain.harness.search.allowed_faults import (
 from splitbrain.harness.search.fault_strengths import FaultStrengths
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
-from splitbrain.harness.search.kind_order import has_untried_moves, score_kinds
+from splitbrain.harness.search.kind_order import favor_dense_moves, has_untried_moves, score_kinds
 from splitbrain.harness.search.known_outages import count_turns_by_kind, drop_known_outages
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
@@ -248,7 +248,7 @@ class _EpisodePlanner:
         return faults
 
     def _choose_opening_kind(self, required_kinds: Collection[str]) -> str | None:
-        """Returns a different kind for each of consecutive seeds."""
+        """Consecutive seeds take the least tried kinds in turn."""
         openings = [name if name in self._kinds_by_episode else MIXTURE for name in OPENINGS]
         cycle, position = divmod(self._plan.seed, len(openings))
         name = openings[position]
@@ -269,13 +269,17 @@ class _EpisodePlanner:
         head_seconds = ASSUMED_SECONDS * self._plan.time_scale / 2
         scores = {name: (seconds + head_seconds) / TIME_SHARES[name] for name, seconds in self._seconds_used.items()}
         attempts_by_type = self._weighted_attempts_by_type()
-        if has_untried_moves(self._kinds_by_episode.get(COMPOUND.name, ()), self._attempts_by_kind):
+        moves = self._kinds_by_episode.get(COMPOUND.name, ())
+        if has_untried_moves(moves, self._attempts_by_kind):
             scores[COMPOUND.name] /= UNTRIED_BOOST
         elif MIXTURE in scores and not all(attempts_by_type[name] for name in self._simple_kinds):
             scores[MIXTURE] /= UNTRIED_BOOST
         episode_type = self._pick_lowest_scoring(scores, scores)
-        simple_kind = self._choose_companion([], planned_seconds) if episode_type == MIXTURE else None
-        return simple_kind or self._pick_least_tried(self._kinds_by_episode[episode_type])
+        if episode_type == MIXTURE and (kind := self._choose_companion([], planned_seconds)):
+            return kind
+        if episode_type == COMPOUND.name:
+            return self._pick_least_tried(favor_dense_moves(moves, self._attempts_by_kind, self._rng))
+        return self._pick_least_tried(self._kinds_by_episode[episode_type])
 
     def _plan_episode(self, kind: str, start_ns: int, planned_seconds: float) -> list[Fault]:
         """Plans a fault of this kind, and those that overlap it. They start within a second."""

@@ -70,8 +70,6 @@ REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall
 # Crash kinds are drawn from this list. Out of 15 crashes, 9 are kills, 4 are power cuts, 1 is an I/O error and 1 is a
 # stall.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
-# Chaos has as many power cuts as kills, since only they tear records.
-CHAOS_CRASH_VARIANTS = ("kill", "power") * 8 + ("error", "stall")
 # `crash:minority` is a gentler form of `crash`. It always keeps a majority running, and uses no power cuts or I/O
 # errors.
 MINORITY_VARIANT = "minority"
@@ -263,7 +261,7 @@ def list_weighted_crash_fault_names(excluded_types: Collection[str]) -> list[str
         return []
     return [
         f"{CRASH.name}:{kind}"
-        for kind in CHAOS_CRASH_VARIANTS
+        for kind in WEIGHTED_CRASH_VARIANTS
         if REQUIRED_TYPES_BY_KIND[kind].isdisjoint(excluded_types)
     ]
 

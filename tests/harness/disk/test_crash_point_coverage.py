@@ -46,7 +46,7 @@ def test_every_point_is_tried_with_every_method():
     expected = {
         (phase, point, method) for phase, points in POINTS_BY_PHASE.items() for point in points for method in KILLS
     }
-    assert set(simulate_crashes(CrashCoverage(), 5 * len(expected))) >= expected
+    assert set(simulate_crashes(CrashCoverage(), 7 * len(expected))) >= expected
 
 
 def test_seeds_divide_the_untried_crashes_of_one_search_history():
@@ -60,7 +60,7 @@ def test_seeds_divide_the_untried_crashes_of_one_search_history():
         coverage.resume_from(record, seed)
         return simulate_crash_attempt(coverage, points_by_phase)
 
-    assert len(set(map(crash_first, range(16)))) >= 8
+    assert len(set(map(crash_first, range(64)))) >= 12
     assert len({crash_first(3) for _ in range(5)}) == 1
 
 

@@ -14,6 +14,7 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.kind_order import COARSE_MOVES, DENSE_MOVES
 from splitbrain.harness.util.units import SECOND
 
 
@@ -161,12 +162,13 @@ def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_new_search_plays_all_compound_faults_before_it_repeats_one(seed):
+def test_new_search_plays_all_precise_compound_faults_before_it_repeats_one(seed):
     plan = make_chaos_plan(seed, seconds=180)
     moves = [fault.kind for fault in plan_chaos_schedule(plan, SearchHistory()) if fault.family == "compound"]
     allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
-    assert set(moves[: len(allowed)]) == allowed
-    assert moves.index("paused-leader") < moves.index("relapse") < moves.index("swizzle")
+    precise = allowed - COARSE_MOVES
+    assert set(moves[: len(precise)]) == precise
+    assert moves.index("paused-leader") < moves.index("relapse")
 
 
 @pytest.mark.parametrize("nodes, cut", [(1, "power:one"), (3, "power:all")])
@@ -188,6 +190,15 @@ def test_simultaneous_runs_begin_with_different_faults(nodes, earlier_runs):
 def test_simultaneous_runs_divide_the_untried_compound_faults():
     schedules = [plan_chaos_schedule(make_chaos_plan(seed), SearchHistory()) for seed in range(16)]
     assert len({next(fault.kind for fault in faults if fault.family == "compound") for faults in schedules}) >= 7
+
+
+def test_dense_moves_do_not_catch_up_on_a_long_search_of_an_earlier_release():
+    kinds = allowed_variants_by_fault_type(make_chaos_plan())["compound"]
+    history = SearchHistory()
+    history.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(kind, 3.0, True) for kind in kinds] * 100))
+    faults = plan_chaos_schedule(make_chaos_plan(seconds=900), history)
+    is_dense = [fault.kind in DENSE_MOVES for fault in faults if fault.family == "compound"]
+    assert 0.4 < sum(is_dense) / len(is_dense) < 0.8
 
 
 def test_short_run_has_its_aimed_fault():
