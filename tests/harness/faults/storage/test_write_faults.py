@@ -83,9 +83,11 @@ def test_builtin_store_survives_and_only_an_unexpected_fault_restarts_it_first(
 
 
 @pytest.mark.parametrize("faults, expected", [(("chaos",), True), (("chaos", "-disk"), False)])
-def test_first_run_of_chaos_has_a_write_fault(faults, expected):
-    schedule = plan_chaos_schedule(validate_plan(Plan(nodes=3, faults=faults)), SearchHistory())
-    assert any(map(is_write_fault, schedule)) == expected
+def test_one_of_four_runs_of_chaos_opens_with_a_write_fault(faults, expected):
+    plans = [validate_plan(Plan(nodes=3, faults=faults, seed=seed)) for seed in range(1, 5)]
+    schedules = [plan_chaos_schedule(plan, SearchHistory()) for plan in plans]
+    assert sum(is_write_fault(schedule[0]) for schedule in schedules) == expected
+    assert any(is_write_fault(fault) for schedule in schedules for fault in schedule) == expected
 
 
 def test_type_alone_keeps_its_kinds():
