@@ -7,7 +7,7 @@ The schedule is a sequence of *episodes*, each of which is one of the following:
 - A request fault, alone or together with a fault that can cause a failover.
 - Holds of single threads, which also accompany other faults (`hold_planner.py`).
 
-Each type of episode gets a share of the testing time, summed over all runs. The seed picks a run's first fault and
+Each type of episode gets a share of the testing time, summed over recent runs. The seed picks a run's first fault and
 breaks all ties, so that simultaneous runs divide what is untried. Judge a change here with `benchmarks/states.py`.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
@@ -163,7 +163,7 @@ def _compute_seconds_used(
     """Returns the testing time that each type of episode counts as having had in earlier runs."""
     seconds_used = {}
     for name, kinds in kinds_by_episode.items():
-        seconds = sum(stats.seconds for kind, stats in search_history.kinds.items() if kind in kinds)
+        seconds = sum(seconds for kind, seconds in search_history.recent_seconds.items() if kind in kinds)
         seconds_used[name] = seconds / MEAN_OVERLAP if name == MIXTURE else seconds
     # The planner picks the category that is furthest behind. If earlier runs excluded `crash` faults, for example, this
     # run would have only crashes. So limit how far a category counts as being from its share.

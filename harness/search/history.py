@@ -18,6 +18,7 @@ from splitbrain.harness.holds.place_coverage import PlaceCounts
 
 MAX_OBSERVATIONS = 120
 MAX_FAILOVERS = 15
+RECENT_HALF_LIFE_SECONDS = 600
 
 
 class SearchTotals(msgspec.Struct, frozen=True):
@@ -114,6 +115,8 @@ class SearchHistory(msgspec.Struct):
     observations: list[Observation] = []  # of the latest runs, the oldest first
     avoided: dict[str, int] = {}  # the runs that did without each condition
     failover_seconds: list[float] = []  # the latest failovers that compound faults have measured
+    # By kind of fault. Older time fades, or a change of the planner's shares would starve some types for nights.
+    recent_seconds: dict[str, float] = {}
     outages: dict[str, float] = {}  # by kind of fault: `totals.seconds` at its latest outage
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
@@ -125,7 +128,10 @@ class SearchHistory(msgspec.Struct):
         self.failover_seconds = [*self.failover_seconds, *run.failover_seconds][-MAX_FAILOVERS:]
         self.places.add(run.places)
         self.outages |= dict.fromkeys(run.outages, self.totals.seconds)
+        decay = 0.5 ** (run.totals.seconds / RECENT_HALF_LIFE_SECONDS)
+        self.recent_seconds = {kind: round(decay * seconds, 3) for kind, seconds in self.recent_seconds.items()}
         for attempt in run.attempts:
+            self.recent_seconds[attempt.kind] = self.recent_seconds.get(attempt.kind, 0) + attempt.seconds
             stats = self.kinds.setdefault(attempt.kind, FaultKindStats())
             stats.attempts += 1
             stats.tries += attempt.took_effect

@@ -13,7 +13,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.history import FaultAttempt, FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.kind_order import COARSE_MOVES, DENSE_MOVES
 from splitbrain.harness.util.units import SECOND
 
@@ -192,10 +192,9 @@ def test_simultaneous_runs_divide_the_untried_compound_faults():
     assert len({next(fault.kind for fault in faults if fault.family == "compound") for faults in schedules}) >= 7
 
 
-def test_dense_moves_do_not_catch_up_on_a_long_search_of_an_earlier_release():
+def test_long_search_of_an_earlier_release_starves_no_move():
     kinds = allowed_variants_by_fault_type(make_chaos_plan())["compound"]
-    history = SearchHistory()
-    history.add_run(SearchRunRecord(SearchTotals(1), [FaultAttempt(kind, 3.0, True) for kind in kinds] * 100))
+    history = SearchHistory(kinds={kind: FaultKindStats(100, 100, seconds=300.0) for kind in kinds})
     faults = plan_chaos_schedule(make_chaos_plan(seconds=900), history)
     is_dense = [fault.kind in DENSE_MOVES for fault in faults if fault.family == "compound"]
     assert 0.4 < sum(is_dense) / len(is_dense) < 0.8
