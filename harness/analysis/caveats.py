@@ -13,7 +13,7 @@ from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.outages import describe_outages
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
-from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
@@ -22,6 +22,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
+from splitbrain.harness.faults.storage.write_faults import is_write_fault, names_write_fault
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
@@ -107,6 +108,10 @@ def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
         yield f"not tested, to get past earlier failures: {avoided.describe()}"
     if not log.plan.scheduled_faults:
+        kinds = {fault.kind for fault in list_started_faults(log) if is_write_fault(fault)}
+        for name in filter(names_write_fault, log.plan.faults):
+            if not any(f":{kind}-" in name for kind in kinds):
+                yield f"not tested: {name}, which this run did not get to"
         return  # A generated schedule has spare faults, and the coverage says which ones were tried.
     if missed := [fault.id for fault in log.schedule if not _has_taken_effect(log, fault)]:
         faults = format_count(len(log.schedule), "fault")

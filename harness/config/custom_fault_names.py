@@ -16,6 +16,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     parse_fault_type_from_name,
 )
+from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_NAME_PATTERN
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
@@ -50,8 +51,15 @@ def validate_custom_fault_names(system: str, declared_names: Collection[str], fa
             )
     for name in fault_names:
         fault_type = parse_fault_type_from_name(name.removeprefix("-"))
-        if fault_type not in RESERVED_NAMES:
+        if fault_type not in (*RESERVED_NAMES, *declared_names):
+            reject_bare_move(fault_type)
             require_known_name("fault", fault_type, (*SCHEDULABLE_TYPES, CHAOS, *declared_names))
+
+
+def reject_bare_move(name: str) -> None:
+    """Newer compound faults have no short name, since an adapter's custom fault may have it."""
+    if name in COMPOUND.long_name_kinds:
+        raise UsageError(f"unknown fault {name!r}; did you mean {COMPOUND.name}:{name}?")
 
 
 def _is_valid_custom_name(name: str) -> bool:

@@ -13,7 +13,7 @@ from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KIN
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault
+from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault, reject_bare_move
 from splitbrain.harness.config.load_variation import validate_load_variation
 from splitbrain.harness.config.node_counts import MAX_NODES, validate_node_counts_against_roles
 from splitbrain.harness.config.plan import (
@@ -145,6 +145,7 @@ def _validate_named_faults(plan: Plan) -> None:
             if kind not in list_all_fault_variants(fault_type):
                 _validate_aimed_fault(plan, name)
             continue
+        reject_bare_move(name)
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
         # Reject an ambiguous short name. Users may shorten `partition:isolate-leader` to `isolate-leader`. All
         # unambiguous short names were expanded before this function was called, so one that is still short matches

@@ -49,6 +49,7 @@ def test_default_plan_is_valid_and_survives_a_json_round_trip() -> None:
         ({"workloads": ("append", "append")}, "'append' was given twice"),
         ({"faults": ("kil",)}, "unknown fault 'kil'; did you mean kill?"),
         ({"faults": ("zzz",)}, f"unknown fault 'zzz'; known: {', '.join(sorted((*SCHEDULABLE_TYPES, 'chaos')))}"),
+        ({"faults": ("hung-disk",)}, "unknown fault 'hung-disk'; did you mean compound:hung-disk?"),
         ({"cluster": "doker"}, "unknown cluster 'doker'; did you mean docker?"),
         ({"cluster": "extern"}, "unknown cluster 'extern'; did you mean external?"),
         ({"cluster": "external"}, "--cluster external needs --system"),

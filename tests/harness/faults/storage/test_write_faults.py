@@ -5,13 +5,16 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.cluster import Fault
+from splitbrain.harness.analysis.caveats import list_caveats
+from splitbrain.harness.analysis.run_log import create_empty_run_log
+from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import can_faults_overlap
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.runner import cluster_lifecycle
@@ -88,6 +91,16 @@ def test_one_of_four_runs_of_chaos_opens_with_a_write_fault(faults, expected):
     schedules = [plan_chaos_schedule(plan, SearchHistory()) for plan in plans]
     assert sum(is_write_fault(schedule[0]) for schedule in schedules) == expected
     assert any(is_write_fault(fault) for schedule in schedules for fault in schedule) == expected
+
+
+def test_named_write_fault_that_never_started_is_a_caveat():
+    plan = Plan(nodes=3, faults=("disk:no-space-all", "disk:failing-writes-all"))
+    log = create_empty_run_log(plan, (build_fault(plan.node_ids),))
+    log.fault_steps += [
+        FaultProgress("disk-1", phase, SECOND) for phase in (FaultPhase.REQUESTED, FaultPhase.INSTALLED)
+    ]
+    caveats = [caveat for caveat in list_caveats(log, {}) if "disk:" in caveat]
+    assert caveats == ["not tested: disk:failing-writes-all, which this run did not get to"]
 
 
 def test_type_alone_keeps_its_kinds():
