@@ -59,7 +59,7 @@ def test_workload_runs_only_if_it_is_named(name, define_workload):
 @pytest.mark.parametrize("method, is_spared", [("write", False), ("reserve", True)])
 def test_chaos_spares_updates_that_the_adapter_check_cannot_try(method, is_spared, define_workload):
     define_workload("mine", adapter_methods={"write": method})
-    plan = Plan(system="store.py", workloads=("mine",), faults=("chaos",))
+    plan = Plan(system="store.py", workloads=("mine",), faults=("chaos",), seconds=120.0)
     scenario = generate_scenario(fit_plan_to_adapter(plan, read_capabilities(Store())))
     assert all(fault.family != "request" for fault in scenario.faults) == is_spared
 
