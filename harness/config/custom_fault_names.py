@@ -51,7 +51,7 @@ def validate_custom_fault_names(system: str, declared_names: Collection[str], fa
             )
     for name in fault_names:
         fault_type = parse_fault_type_from_name(name.removeprefix("-"))
-        if fault_type not in (*RESERVED_NAMES, *declared_names):
+        if fault_type not in RESERVED_NAMES and fault_type not in declared_names:
             reject_bare_move(fault_type)
             require_known_name("fault", fault_type, (*SCHEDULABLE_TYPES, CHAOS, *declared_names))
 
