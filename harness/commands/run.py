@@ -282,7 +282,7 @@ def _run_series_and_exit(series: SeedSeries, *, json: bool) -> NoReturn:
             ParallelSeries(series).run_seeds()
     except (KeyboardInterrupt, ClusterError, UsageError, ResultsWriteError, OSError) as error:
         # This must neither hide a violation nor look like a pass.
-        if not series.has_violation:
+        if not series.runs.has_violation:
             raise
         make_progress_reporter().print_message(f"the search has ended early: {str(error) or 'interrupted'}")
     records = series.runs.results

@@ -53,13 +53,9 @@ class SeedSeries:
     def has_budget(self) -> bool:
         return math.isfinite(self.runs.budget_seconds)
 
-    @property
-    def has_violation(self) -> bool:
-        return any(result.outcome == Outcome.VIOLATION for result in self.runs.results)
-
     def can_start_run(self) -> bool:
         results = self.runs.results
-        if any(result.is_interrupted for result in results) or (self.has_violation and not self.keep_going):
+        if any(result.is_interrupted for result in results) or (self.runs.has_violation and not self.keep_going):
             return False
         has_operations = any(sum(result.operations.values()) for result in results)
         if self.has_budget and results and results[-1].outcome == Outcome.INFRASTRUCTURE and not has_operations:
@@ -155,7 +151,6 @@ def _choose_run_seconds(series: RunSeries, plan: Plan, overhead_seconds: float) 
     if is_fixed or math.isinf(series.budget_seconds):
         return plan.seconds
     remaining_seconds = series.budget_seconds - series.elapsed_seconds
-    has_violation = any(result.outcome == Outcome.VIOLATION for result in series.results)
-    min_runs = MIN_RUNS_AFTER_VIOLATION if has_violation else MIN_RUNS_PER_BUDGET
+    min_runs = MIN_RUNS_AFTER_VIOLATION if series.has_violation else MIN_RUNS_PER_BUDGET
     limit_seconds = min(MAX_RUN_SECONDS, series.budget_seconds / min_runs, remaining_seconds)
     return max(plan.seconds, round(min(LOAD_PER_OVERHEAD * overhead_seconds, limit_seconds), 0))

@@ -8,8 +8,8 @@ A crash is described by three things:
 
 There is time for only a few dozen crashes, so their order matters. Each possible crash has a score, called its cost,
 and the cheapest crash is tried first. A crash that is likely to expose a bug starts with a low cost. Its cost rises
-each time that it is tried, also in another phase. The run's seed adds a little to each cost, so that simultaneous runs
-divide the untried crashes among themselves.
+each time that it is tried, also in another phase. The run's seed adds a little to the cost of each known point, so that
+simultaneous runs divide those among themselves.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ PHASE_WEIGHTS = {
     # have the most bugs.
     NodePhase.CATCH_UP: 0.45,
     NodePhase.QUORUM: 1.2,
-    NodePhase.LEADER: 1.0,  # Its crash also brings an election, and often leaves a log tail to overwrite.
+    NodePhase.LEADER: 1.0,  # Its crash also brings an election.
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
     # node a second time while it restarts.
     NodePhase.RESTART: 3.0,

@@ -109,10 +109,10 @@ class FaultTiming:
         is prolonged until they have done so, up to a time limit.
         """
         log = self._log
-        if self._paces_chaos() and self._is_falling_behind(log.fault_by_id(fault_id), now_ns):
-            return log.fault_by_id(fault_id)
-        if self._paces_chaos() and is_background_fault(log.fault_by_id(fault_id)) and self._is_script_running():
-            return log.fault_by_id(fault_id)
+        if self._paces_chaos():
+            fault = log.fault_by_id(fault_id)
+            if self._is_falling_behind(fault, now_ns) or (is_background_fault(fault) and self._is_script_running()):
+                return fault
         if not self._paces_faults() or not log.plan.has_leader:
             return None
         fault = log.fault_by_id(fault_id)

@@ -22,7 +22,7 @@ Item = TypeVar("Item")
 
 
 class RunSeries:
-    """The runs of a series so far, and its budget. `open_series` creates it."""
+    """The runs of a series so far, and its budget."""
 
     def __init__(self, budget_seconds: float, *, keep_interrupted: bool, start_seconds: float | None = None) -> None:
         self.budget_seconds = budget_seconds
@@ -38,6 +38,10 @@ class RunSeries:
     def is_store_full(self) -> bool:
         """Whether a run has found its external store full, which ends the budget."""
         return any(finding.rule == STORE_FULL_RULE for result in self.results for finding in result.findings)
+
+    @property
+    def has_violation(self) -> bool:
+        return any(result.outcome == Outcome.VIOLATION for result in self.results)
 
     def has_time_for(self, seconds: float, budget_share: float = 1.0) -> bool:
         return not self.is_store_full and self.elapsed_seconds + seconds < budget_share * self.budget_seconds
@@ -81,5 +85,5 @@ def open_series(
             yield series
     except KeyboardInterrupt:
         # Ctrl-C between two runs leaves no interrupted result. It must neither hide a violation nor look like a pass.
-        if not (keep_interrupted and any(result.outcome == Outcome.VIOLATION for result in series.results)):
+        if not (keep_interrupted and series.has_violation):
             raise

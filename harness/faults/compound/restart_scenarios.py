@@ -8,13 +8,10 @@ from splitbrain.harness.faults.compound.blocked_syncs import cut_power_during_sy
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+from splitbrain.harness.faults.crashes.phases import MANY_UPDATES, MAX_ABSENCE_SECONDS
 
-# The number of updates that a killed node should miss. If the store takes snapshots often, the node then needs a
-# snapshot to catch up.
-MISSED_UPDATES = 150
-# The node may stay down for this many failovers, or else for these seconds: real stores often get a slow load.
+# A node may stay down for this many failovers. A real one gets at least `MAX_ABSENCE_SECONDS`, as its load may be slow.
 MAX_ABSENCE_FAILOVERS = 4
-MAX_REAL_ABSENCE_SECONDS = 6.0
 
 
 async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -> None:
@@ -61,7 +58,7 @@ async def kill_node_again_after_catch_up(script: Script, *, max_absence_seconds:
     # Slow links keep some entries uncommitted at all times, which exposes snapshots that wrongly include such entries.
     slow_links = script.slow_down_links()
     timeout_seconds = max(max_absence_seconds, MAX_ABSENCE_FAILOVERS * script.failover_seconds)
-    is_far_behind = await script.wait_for_updates(MISSED_UPDATES, timeout_seconds)
+    is_far_behind = await script.wait_for_updates(MANY_UPDATES, timeout_seconds)
     if script.parameters.restarts_peers and is_far_behind:
         # A leader may keep the missing entries in memory, and send those instead. A restart clears its memory.
         script.undo(slow_links, script.kill(*script.other_nodes(node)))
@@ -93,7 +90,7 @@ MOVES = (
     CompoundFault(
         name="relapse",
         summary="a node is killed again as soon as it has caught up, and is then made the leader",
-        run=partial(kill_node_again_after_catch_up, max_absence_seconds=MAX_REAL_ABSENCE_SECONDS),
+        run=partial(kill_node_again_after_catch_up, max_absence_seconds=MAX_ABSENCE_SECONDS),
         simulated_run=kill_node_again_after_catch_up,
         fault_types=frozenset({"partition", "delay", "kill"}),
         needs_leader=False,
