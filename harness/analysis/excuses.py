@@ -32,6 +32,11 @@ WORD_ABOUT_TIME = re.compile(
     r"(\blos[est]|renew|extend|keep.?alive|revoked|lapse|no longer|not found|timed? ?out|valid|stale|deadline|ended)",
     re.IGNORECASE,
 )
+WORD_ABOUT_STALL = re.compile(
+    r"(?<![a-z])(stall|hung|hang|stuck|slow|took|too long|disk|f(data)?sync|i/o|lease|fenc|semaphore wait)"
+    r"|timed?.?out|dead(line|lock|man)|watchdog|heartbeat|health|unresponsive|not respond|no progress|blocked",
+    re.IGNORECASE,
+)
 FAILS_FAST = "the store may exit by design (`fails_fast`)"
 FAILED_START = "the node was still starting"
 EXCUSES_WITHOUT_FAULT = frozenset({FAILS_FAST, FAILED_START})
@@ -53,7 +58,7 @@ def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
     if crash.node in find_corrupted_nodes(log, crash.at_ns):
         return "its files had been damaged"
     for name in crash.exposed_to:
-        if excuse := _explain_by_exposure(log, name, crash.kind):
+        if excuse := _explain_by_exposure(log, name, crash):
             return excuse
     may_be_deliberate = crash.kind in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT}
     if may_be_deliberate and (excuse := _explain_deliberate_exit(log, crash)):
@@ -68,14 +73,23 @@ def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
     return None
 
 
-def _explain_by_exposure(log: RunLog, name: str, kind: CrashKind) -> str | None:
+def _explain_by_exposure(log: RunLog, name: str, crash: CrashFacts) -> str | None:
     fault = next((fault for fault in log.schedule if fault.id == name), None)
     if fault is None:
         return FAILED_START  # of a Compose project
-    # A store may give up on a full or hung disk, but a memory error means that it has mishandled that.
-    if kind is CrashKind.MEMORY_ERROR and (is_write_fault(fault) or makes_leader_sick(fault)):
-        return None
-    return f"its disk hung ({name})" if makes_leader_sick(fault) else f"a fault was set to fail its calls ({name})"
+    if makes_leader_sick(fault):
+        return f"its disk hung ({name})" if _may_come_from_watchdog(crash) else None
+    if crash.kind is CrashKind.MEMORY_ERROR and is_write_fault(fault):
+        return None  # A store may give up on a full disk, but this one has mishandled it.
+    return f"a fault was set to fail its calls ({name})"
+
+
+def _may_come_from_watchdog(crash: CrashFacts) -> bool:
+    """No call fails on a hung disk, so a panic or an assertion about anything else is a bug in the failover."""
+    if crash.kind is CrashKind.MEMORY_ERROR:
+        return False
+    is_silent_abort = crash.kind is CrashKind.ABORT and not crash.message
+    return crash.kind is CrashKind.DELIBERATE_EXIT or is_silent_abort or bool(WORD_ABOUT_STALL.search(crash.message))
 
 
 def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:

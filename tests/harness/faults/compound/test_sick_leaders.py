@@ -91,13 +91,23 @@ def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stu
 
 
 @pytest.mark.parametrize(
-    "kind, excuse", [(CrashKind.ABORT, "its disk hung (compound-1)"), (CrashKind.MEMORY_ERROR, None)]
+    "kind, message, is_excused",
+    [
+        (CrashKind.DELIBERATE_EXIT, "giving up", True),
+        (CrashKind.ABORT, "", True),
+        (CrashKind.ABORT, "panic: disk stall detected: unable to sync within 20s", True),
+        (CrashKind.ABORT, "panic: fdatasync took 21.3s", True),
+        (CrashKind.ASSERTION, 'FAILED assert(0 == "hit suicide timeout")', True),
+        (CrashKind.ABORT, "panic: tocommit(12) is out of range [lastIndex(9)]", False),
+        (CrashKind.ASSERTION, "assertion failed: entry.term <= self.installed_term", False),
+        (CrashKind.ASSERTION, "assertion failed: self.changed", False),
+        (CrashKind.MEMORY_ERROR, "heap-use-after-free in watchdog", False),
+    ],
 )
-def test_hung_disk_excuses_giving_up_but_no_memory_error(stuck, kind, excuse):
-    facts = {"message": "", "is_reported_bug": False, "has_served": True, "fails_fast": False}
-    assert (
-        find_excuse(stuck, CrashFacts(node="n1", at_ns=SECOND, kind=kind, exposed_to=[HUNG_DISK.id], **facts)) == excuse
-    )
+def test_hung_disk_excuses_only_giving_up(stuck, kind, message, is_excused):
+    facts = {"message": message, "is_reported_bug": False, "has_served": True, "fails_fast": False}
+    crash = CrashFacts(node="n1", at_ns=SECOND, kind=kind, exposed_to=[HUNG_DISK.id], **facts)
+    assert find_excuse(stuck, crash) == ("its disk hung (compound-1)" if is_excused else None)
 
 
 def test_only_a_schedule_file_repeats_an_outage_within_a_run(stuck):
