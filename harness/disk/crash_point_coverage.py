@@ -8,8 +8,8 @@ A crash is described by three things:
 
 There is time for only a few dozen crashes, so their order matters. Each possible crash has a score, called its cost,
 and the cheapest crash is tried first. A crash that is likely to expose a bug starts with a low cost. Its cost rises
-each time that it is tried, also in another phase. The run's seed adds a little to the cost of each known point, so that
-simultaneous runs divide those among themselves.
+each time that it is tried, also in another phase. The run's seed adds a little to the cost of each point, so that
+simultaneous runs divide them among themselves.
 """
 
 from __future__ import annotations
@@ -101,8 +101,8 @@ MISS_COST = 6
 # this once, it does not do it again while a crash that is likely to find a bug is still available. A crash counts as
 # likely to find a bug if its cost (its rank; lower is better) is at most this value.
 PROMISING_COST = 2
-# While the harness lets a node run to discover its calls, it allows only crashes up to this cost.
-EXPLORATION_COST_LIMIT = 1
+# While the harness lets a node run to discover its calls, a crash may cost only this much more than at a new call.
+EXPLORATION_COST_SLACK = 1
 # A busy node syncs its log so often that nearly every injected crash would happen at a log sync. So in about one out of
 # this many attempts, the harness waits for a rarer system call at which to crash the node.
 ATTEMPTS_PER_EXPLORATION = 4
@@ -491,7 +491,7 @@ class CrashCoverage:
         for point in inherited_points.intersection(candidates):
             extra_costs[point] += STARTUP_POINT_COST if phase is NodePhase.CATCH_UP else INHERITED_POINT_COST
         if self._seed is not None:
-            for point in known_points:
+            for point in {*candidates, *call_kinds}:
                 extra_costs[point] += int((MAX_SEED_COST + 1) * self._draw_fraction(phase, point))
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
@@ -509,13 +509,13 @@ class CrashCoverage:
             if point in cheapest and point not in self._unreachable_points[self.role, phase]
         }
         cost_limit = min(reachable_costs.values(), default=None)
+        cheapest_unknown_cost = min(cheapest[call].cost for call in call_kinds)
         if is_recovery:
             # Until a recovery has been watched to its end, cheaper calls than the known ones may follow.
             is_explored = self._phase_record(phase).exploration_count > 0
-            cost_limit = RECOVERY_COST_SLACK + (cost_limit if cost_limit and is_explored else 0)
+            cost_limit = RECOVERY_COST_SLACK + (cost_limit if cost_limit and is_explored else cheapest_unknown_cost)
         elif cost_limit is None or self._should_explore_phase(phase, cost_limit):
-            cheapest_unknown_cost = min(cheapest[call].cost for call in call_kinds)
-            cost_limit = max(cheapest_unknown_cost, EXPLORATION_COST_LIMIT)
+            cost_limit = cheapest_unknown_cost + EXPLORATION_COST_SLACK
         chosen_methods = {point: method for point, (method, cost) in cheapest.items() if cost <= cost_limit}
         wanted_points = tuple(point for point in reachable_costs if point in chosen_methods)
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)

@@ -64,6 +64,17 @@ def test_seeds_divide_the_untried_crashes_of_one_search_history():
     assert len({crash_first(3) for _ in range(5)}) == 1
 
 
+def test_seeds_divide_the_calls_of_an_empty_search_history():
+    points = ("create snapshot.new", "sync snapshot.new", "rename snapshot", "unlink log")
+
+    def crash_first(seed):
+        coverage = CrashCoverage()
+        coverage.resume_from(CoverageRecord(), seed)
+        return simulate_crash_attempt(coverage, {NodePhase.CATCH_UP: points})[1]
+
+    assert set(map(crash_first, range(64))) >= set(points)
+
+
 def test_crashes_in_a_row_move_on_through_an_unknown_recovery():
     coverage, points, crashes = CrashCoverage(), ("create lock", "rename meta", "sync log"), []
     for _ in points:
