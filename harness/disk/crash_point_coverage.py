@@ -115,7 +115,7 @@ TYPICAL_POINT_FRACTION = 1 / 4
 PHASE_WEIGHTS = {
     # Crashing a node while it catches up on missed updates gets a high priority. That code rarely runs, so it tends to
     # have the most bugs.
-    NodePhase.CATCH_UP: 0.45,
+    NodePhase.CATCH_UP: 0.4,
     NodePhase.QUORUM: 1.2,
     NodePhase.LEADER: 1.0,  # Its crash also brings an election.
     # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
@@ -546,7 +546,7 @@ class CrashCoverage:
         violation_costs = self._record.violation_costs(phase)
         if record.points and all(violation_costs[point] for point in record.points):
             weight *= FAILING_PHASE_WEIGHT_FACTOR
-        count = record.selection_counts.get(fault_kind, 0) + 0.1 + 0.8 * self._draw_fraction(phase)
+        count = record.selection_counts.get(fault_kind, 0) + self._draw_fraction(phase)
         if fault_kind in KILLING_FAULT_KINDS:
             # Otherwise power cuts would go through the same phases as the kills just before them.
             count += sum(record.selection_counts.get(kind, 0) for kind in KILLING_FAULT_KINDS - {fault_kind}) / 2

@@ -50,7 +50,7 @@ from splitbrain.harness.search.allowed_faults import (
 from splitbrain.harness.search.fault_strengths import FaultStrengths
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
-from splitbrain.harness.search.kind_order import favor_dense_moves, has_untried_moves, score_kinds
+from splitbrain.harness.search.kind_order import draw_dense_move, has_untried_moves, score_kinds
 from splitbrain.harness.search.known_outages import count_turns_by_kind, drop_known_outages
 from splitbrain.harness.search.read_only_failovers import ReadOnlyFailovers
 from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFaults, should_spare_clocks
@@ -63,12 +63,12 @@ WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.36, "crash": 0.46, MIXTURE: 0.09, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {"compound": 0.41, "crash": 0.43, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
 # Multiplies the share of compound faults while one is untried, and then that of mixtures while a fault type is.
-UNTRIED_BOOST = 2.2
+UNTRIED_BOOST = 2
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
 # earlier runs excluded it. It then counts as behind, and the others as ahead, by at most this fraction of a run.
-MAX_CATCH_UP_SHARE = 0.3
+MAX_CATCH_UP_SHARE = 0.15
 
 # Consecutive seeds open their runs with these in turn. Only an opening meets a cluster before its first snapshot.
 OPENINGS = (WRITE_FAULT, COMPOUND.name, MIXTURE, COMPOUND.name)
@@ -277,8 +277,8 @@ class _EpisodePlanner:
         episode_type = self._pick_lowest_scoring(scores, scores)
         if episode_type == MIXTURE and (kind := self._choose_companion([], planned_seconds)):
             return kind
-        if episode_type == COMPOUND.name:
-            return self._pick_least_tried(favor_dense_moves(moves, self._attempts_by_kind, self._rng))
+        if episode_type == COMPOUND.name and (kind := draw_dense_move(moves, self._attempts_by_kind, self._rng)):
+            return kind
         return self._pick_least_tried(self._kinds_by_episode[episode_type])
 
     def _plan_episode(self, kind: str, start_ns: int, planned_seconds: float) -> list[Fault]:

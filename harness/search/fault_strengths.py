@@ -33,7 +33,7 @@ SHORT_OUTAGE_PROBABILITY = 0.3
 LONG_STALL_PROBABILITY = 0.5
 LONG_ABSENCE_PARAMETER = "falls_behind"
 LONG_ABSENCE_PROBABILITY = 0.7
-PEER_RESTART_PROBABILITY = 0.7
+PEER_RESTART_PROBABILITY = 0.85
 CRASHES_IN_A_ROW = (1, 3, 4, 5, 6, 7)
 # A node that redirects reads is promoted anyway (`harness/driver/promotion.py`). One that forwards them unseen is not.
 PROMOTION_PROBABILITY = 0.25

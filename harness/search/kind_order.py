@@ -1,7 +1,8 @@
 """Orders the kinds of fault that compete for an episode of chaos.
 
-Most moves (compound faults) aim at a bug that no other fault shows, so a new search plays each of them once, the quick
-ones first. Then it mostly repeats those that reach the most states in a second (`benchmarks/states.py`).
+Most moves (compound faults) aim at a bug that no other fault shows, so a new search soon plays each of them once, the
+quick ones first. Then it mostly repeats the *dense* moves, which reach the most states in a second
+(`benchmarks/states.py`). These also get some earlier turns, since a slow store needs minutes for the first round.
 """
 
 from __future__ import annotations
@@ -14,10 +15,12 @@ from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.process.kill import KILL
 
-COARSE_MOVES = frozenset({"handover", "swizzle", "lagging-follower"})  # Random partitions reach their states too.
-DENSE_MOVES = frozenset({"handover", "deposed-leader", "followers-lose-power", "all-disks-fail", "relapse"})
-# A weight would not do: a long search history in which they had none would make them catch up for nights.
-DENSE_MOVE_PROBABILITY = 0.55
+COARSE_MOVES = frozenset({"swizzle", "lagging-follower"})  # Random partitions reach their states too.
+# A third each for overwritten tails, torn records and snapshot installs. These moves are drawn at random. If their
+# tries decided, the long search history of an earlier release would make them catch up for nights.
+DENSE_MOVE_WEIGHTS = {"handover": 3, "deposed-leader": 1, "followers-lose-power": 2, "all-disks-fail": 2, "relapse": 4}
+DENSE_MOVE_PROBABILITY = 0.65
+FIRST_ROUND_DENSE_MOVE_PROBABILITY = 0.25
 
 
 def score_kinds(kinds: Iterable[str], attempts: Counter[str]) -> dict[str, float]:
@@ -29,11 +32,13 @@ def has_untried_moves(moves: Iterable[str], attempts: Counter[str]) -> bool:
     return any(not attempts[kind] and kind.rpartition(":")[2] not in COARSE_MOVES for kind in moves)
 
 
-def favor_dense_moves(moves: Sequence[str], attempts: Counter[str], rng: Random) -> Sequence[str]:
-    """Returns the moves among which to choose the next one."""
-    if has_untried_moves(moves, attempts) or rng.random() >= DENSE_MOVE_PROBABILITY:
-        return moves
-    return [kind for kind in moves if kind.rpartition(":")[2] in DENSE_MOVES] or moves
+def draw_dense_move(moves: Sequence[str], attempts: Counter[str], rng: Random) -> str | None:
+    """Returns None if it is the turn of the least tried move."""
+    probability = FIRST_ROUND_DENSE_MOVE_PROBABILITY if has_untried_moves(moves, attempts) else DENSE_MOVE_PROBABILITY
+    weights = [DENSE_MOVE_WEIGHTS.get(kind.rpartition(":")[2], 0) for kind in moves]
+    if rng.random() >= probability or not any(weights):
+        return None
+    return rng.choices(moves, weights)[0]
 
 
 def _count_rounds(kind: str, attempts: int) -> float:
@@ -42,4 +47,6 @@ def _count_rounds(kind: str, attempts: int) -> float:
     move = kind.rpartition(":")[2]
     if move in COARSE_MOVES:
         return attempts + 0.2
-    return attempts + 0.1 if KILL.name in COMPOUND_FAULTS[move].fault_types else attempts
+    if KILL.name not in COMPOUND_FAULTS[move].fault_types:
+        return attempts
+    return attempts + (0.05 if move in DENSE_MOVE_WEIGHTS else 0.1)

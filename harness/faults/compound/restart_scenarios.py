@@ -59,7 +59,7 @@ async def kill_node_again_after_catch_up(script: Script, *, max_absence_seconds:
     slow_links = script.slow_down_links()
     timeout_seconds = max(max_absence_seconds, MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     is_far_behind = await script.wait_for_updates(MANY_UPDATES, timeout_seconds)
-    if script.parameters.restarts_peers and is_far_behind:
+    if script.parameters.restarts_peers and script.controls.is_under_load():
         # A leader may keep the missing entries in memory, and send those instead. A restart clears its memory.
         script.undo(slow_links, script.kill(*script.other_nodes(node)))
         await script.wait_until_serving(script.other_nodes(node))

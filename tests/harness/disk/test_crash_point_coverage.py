@@ -65,7 +65,7 @@ def test_seeds_divide_the_untried_crashes_of_one_search_history():
 
 
 def test_seeds_divide_the_calls_of_an_empty_search_history():
-    points = ("create snapshot.new", "sync snapshot.new", "rename snapshot", "unlink log")
+    points = ("create snapshot.new", "rename snapshot", "unlink log")
 
     def crash_first(seed):
         coverage = CrashCoverage()

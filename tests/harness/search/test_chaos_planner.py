@@ -14,7 +14,7 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import FaultAttempt, FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals
-from splitbrain.harness.search.kind_order import COARSE_MOVES, DENSE_MOVES
+from splitbrain.harness.search.kind_order import COARSE_MOVES, DENSE_MOVE_WEIGHTS
 from splitbrain.harness.util.units import SECOND
 
 
@@ -162,13 +162,15 @@ def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_new_search_plays_all_precise_compound_faults_before_it_repeats_one(seed):
+def test_new_search_plays_all_precise_compound_faults_before_it_repeats_any_but_the_dense_ones(seed):
     plan = make_chaos_plan(seed, seconds=180)
     moves = [fault.kind for fault in plan_chaos_schedule(plan, SearchHistory()) if fault.family == "compound"]
     allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
     precise = allowed - COARSE_MOVES
-    assert set(moves[: len(precise)]) == precise
-    assert moves.index("paused-leader") < moves.index("relapse")
+    assert set(moves[: 2 * len(precise)]) >= precise
+    sparse = precise - DENSE_MOVE_WEIGHTS.keys()
+    assert set([move for move in moves if move not in DENSE_MOVE_WEIGHTS][: len(sparse)]) == sparse
+    assert moves.index("paused-leader") < moves.index("double-vote")
 
 
 @pytest.mark.parametrize("nodes, cut", [(1, "power:one"), (3, "power:all")])
@@ -196,7 +198,7 @@ def test_long_search_of_an_earlier_release_starves_no_move():
     kinds = allowed_variants_by_fault_type(make_chaos_plan())["compound"]
     history = SearchHistory(kinds={kind: FaultKindStats(100, 100, seconds=300.0) for kind in kinds})
     faults = plan_chaos_schedule(make_chaos_plan(seconds=900), history)
-    is_dense = [fault.kind in DENSE_MOVES for fault in faults if fault.family == "compound"]
+    is_dense = [fault.kind in DENSE_MOVE_WEIGHTS for fault in faults if fault.family == "compound"]
     assert 0.4 < sum(is_dense) / len(is_dense) < 0.8
 
 
