@@ -21,7 +21,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, makes_leader_sick
 from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
-from splitbrain.harness.nodes.crashes.record import CrashKind
+from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.util.units import SECOND
 
 # For how long a fault still counts after its end. For example, resetting a clock is another jump.
@@ -33,8 +33,9 @@ WORD_ABOUT_TIME = re.compile(
     re.IGNORECASE,
 )
 WORD_ABOUT_STALL = re.compile(
-    r"(?<![a-z])(stall|hung|hang|stuck|slow|took|too long|disk|f(data)?sync|i/o|lease|fenc|semaphore wait)"
-    r"|timed?.?out|dead(line|lock|man)|watchdog|heartbeat|health|unresponsive|not respond|no progress|blocked",
+    r"(?<![a-z])(stall|hung|hang|stuck|slow|took|too long|disk|f(data)?sync|i o\b|lease|fenc|semaphore)|(?-i:Stall)"
+    r"|timed?.?out|dead(line|man)|elapsed|expired|latency|(sync|flush|write).*(exceed|within)|not respond|unresponsive"
+    r"|watchdog|heartbeat|health|no progress|blocked|(?<!asleep - )deadlock|leader\w* lost|lost leader",
     re.IGNORECASE,
 )
 FAILS_FAST = "the store may exit by design (`fails_fast`)"
@@ -47,6 +48,7 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
     at_ns: int
     kind: CrashKind
     message: str
+    source: Source = Source.CRASH_REPORT  # of the message
     is_reported_bug: bool  # The node's own output says that this is a bug, whether it exited or not.
     has_served: bool
     fails_fast: bool
@@ -88,8 +90,10 @@ def _may_come_from_watchdog(crash: CrashFacts) -> bool:
     """No call fails on a hung disk, so a panic or an assertion about anything else is a bug in the failover."""
     if crash.kind is CrashKind.MEMORY_ERROR:
         return False
-    is_silent_abort = crash.kind is CrashKind.ABORT and not crash.message
-    return crash.kind is CrashKind.DELIBERATE_EXIT or is_silent_abort or bool(WORD_ABOUT_STALL.search(crash.message))
+    has_given_reason = bool(crash.message) and crash.source < Source.LAST_ERROR
+    if crash.kind is CrashKind.DELIBERATE_EXIT or (crash.kind is CrashKind.ABORT and not has_given_reason):
+        return True
+    return WORD_ABOUT_STALL.search(error_signature(crash.message)) is not None
 
 
 def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:

@@ -100,6 +100,7 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
         at_ns=at_ns,
         kind=CrashKind.ASSERTION if assertion else crash.kind,
         message=message,
+        source=crash.source,
         is_reported_bug=assertion is not None,
         has_served=_has_crashed_while_serving(event),
         fails_fast=fields.get("fails_fast", False),

@@ -15,7 +15,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.driver.sick_leaders import would_repeat_outage
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
-from splitbrain.harness.nodes.crashes.record import CrashKind
+from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_log_file import read_run_log
@@ -101,6 +101,10 @@ def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stu
         (CrashKind.ABORT, "panic: tocommit(12) is out of range [lastIndex(9)]", False),
         (CrashKind.ASSERTION, "assertion failed: entry.term <= self.installed_term", False),
         (CrashKind.ASSERTION, "assertion failed: self.changed", False),
+        (CrashKind.ABORT, "called `Result::unwrap()` on an `Err` value: Elapsed(())", True),
+        (CrashKind.ABORT, "panic: WAL sync exceeded 5s", True),
+        (CrashKind.ASSERTION, "thread 'heartbeat' panicked at src/disk/log.rs:7:1: index out of bounds", False),
+        (CrashKind.ABORT, "fatal error: all goroutines are asleep - deadlock!", False),
         (CrashKind.MEMORY_ERROR, "heap-use-after-free in watchdog", False),
     ],
 )
@@ -108,6 +112,8 @@ def test_hung_disk_excuses_only_giving_up(stuck, kind, message, is_excused):
     facts = {"message": message, "is_reported_bug": False, "has_served": True, "fails_fast": False}
     crash = CrashFacts(node="n1", at_ns=SECOND, kind=kind, exposed_to=[HUNG_DISK.id], **facts)
     assert find_excuse(stuck, crash) == ("its disk hung (compound-1)" if is_excused else None)
+    if kind is CrashKind.ABORT:  # The line before a silent abort may have nothing to do with it.
+        assert find_excuse(stuck, replace(crash, source=Source.LAST_LINE))
 
 
 def test_only_a_schedule_file_repeats_an_outage_within_a_run(stuck):
