@@ -17,7 +17,7 @@ from subprocess import PIPE, STDOUT
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
 
-FIRST_RUN = re.compile(r"(?m)^ *(\./splitbrain run\b(?:.*\\\n)*.*)")
+RUN_COMMAND = re.compile(r"(?m)^ *(\./splitbrain run\b(?:.*\\\n)*.*)")
 VERDICT = re.compile(r"(the outcome is )?(pass|violation)\b")
 
 
@@ -29,7 +29,7 @@ def main() -> None:
     with scratch_folder() as folder:
         before = time_first_run(folder / "earlier", earlier)
         now = {
-            "the first command of the README": time_first_run(folder / "readme", "HEAD"),
+            "the README's planted bug": time_first_run(folder / "readme", "HEAD"),
             "`./splitbrain run`, 30 s of load": time_first_run(folder / "plain", "HEAD", "./splitbrain run"),
         }
     figures = [
@@ -46,7 +46,8 @@ def time_first_run(folder: Path, revision: str, command: str = "") -> tuple[floa
     clone, started = folder / "clone", time.monotonic()
     subprocess.run(["git", "clone", "-q", "--no-checkout", str(ROOT), str(clone)], check=True, capture_output=True)
     subprocess.run(["git", "checkout", "-q", "--detach", revision], cwd=clone, check=True)
-    command = command or FIRST_RUN.findall((clone / "README.md").read_text(encoding="utf-8"))[0]
+    runs = RUN_COMMAND.findall((clone / "README.md").read_text(encoding="utf-8"))
+    command = command or next((run for run in runs if "bug:" in run), runs[0])
     arguments = shlex.split(command.replace("\\\n", ""), comments=True)
     with subprocess.Popen(
         arguments, cwd=clone, env={**os.environ, **caches}, stdout=PIPE, stderr=STDOUT, text=True
