@@ -157,7 +157,7 @@ def conclude_experiment(
         clauses += map(_describe_contrast, best.contrasts)
     else:
         conclusion = Conclusion.UNDECIDED
-    sentence = "; ".join(clauses) or _describe_undecided_counts(control, ranked)
+    sentence = "; ".join(clauses) or f"the experiment did not decide: {_describe_undecided_counts(control, ranked)}"
     return Experiment(conclusion, sentence, control, tuple(ranked), tuple(other_violations), needs=evidence.conditions)
 
 
@@ -180,13 +180,19 @@ def _compute_p_value(control: Trial, trial: Trial) -> float:
     return fisher_exact_p_value((control.failed, trial.failed), (control.runs, trial.runs))
 
 
-def _describe_undecided_counts(control: Trial, trials: Sequence[Trial]) -> str:
-    counts = [f"{trial.counts} with {trial.faults}" for trial in trials]
-    if control.runs:
-        counts.append(f"{control.counts} without faults")
-    if not counts:
-        return "the experiment did not decide: none of its runs had a verdict on this failure"
-    return f"the experiment did not decide: the failure came back in {'; '.join(counts)}"
+def _describe_undecided_counts(control: Trial, ranked: Sequence[Trial]) -> str:
+    """Names only the strongest trial. experiment.json has the others."""
+    runs = control.runs + sum(trial.runs for trial in ranked)
+    if not runs:
+        return "none of its runs had a verdict on this failure"
+    best = next((trial for trial in ranked if trial.failed), None)
+    if best is None:
+        return f"the failure did not come back in {format_count(runs, 'run')}"
+    text = f"the failure came back in {best.counts} with {best.faults}"
+    if other_runs := runs - best.runs:
+        other_failures = sum(trial.failed for trial in ranked) - best.failed
+        text += f", and in {other_failures} of {format_count(other_runs, 'other run')}"
+    return text
 
 
 def read_experiment(run_folder: Path) -> Experiment | None:

@@ -442,3 +442,15 @@ def test_other_violations_of_one_run_are_named_in_one_line(store):
     _, line = store.experiment(lambda _: findings).lines
     assert rules.INVENTED in line
     assert rules.LOST in line
+
+
+@pytest.mark.parametrize(
+    "failures, counts",
+    [
+        ((0, 0, 0, 0, 0), "did not come back in 12 runs"),
+        ((0, 1, 0, 2, 0), "came back in 2 of 2 runs with fault 3, and in 1 of 10 other runs"),
+    ],
+)
+def test_undecided_experiment_names_at_most_its_strongest_trial(failures, counts):
+    trials = [Trial(f"fault {number}", failed=failed, runs=2) for number, failed in enumerate(failures)]
+    assert conclude_experiment(Trial(runs=2), trials).lines == [f"the experiment did not decide: the failure {counts}"]
