@@ -225,7 +225,7 @@ def _print_comparison(comparison: Comparison) -> None:
     for row in rows:
         table.add_row(*map(escape, row))
     make_stdout_console().print(table)
-    if any(row[-1] for row in rows):
+    if "detectable" in other_headings:
         print_plain("detectable: the smallest difference that four of five such comparisons would show")
     print_verdict(comparison.outcome, comparison.lines[0], comparison.lines[1:])
     if not comparison.same_schedules:

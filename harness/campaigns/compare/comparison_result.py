@@ -255,25 +255,26 @@ def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: fl
     return LimitStatus.UNDECIDED
 
 
-def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
+def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> list[tuple[str, ...]]:
     """Returns a table that compares the metrics of two builds, as rows of strings. The first row has the headings.
 
-    With `brief`, confidence intervals are shown only in the column "B / A".
+    With `brief`, confidence intervals are shown only in the column "B / A". The column "detectable" is left out
+    if the runs are too few for it.
     """
-    table = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "detectable")]
+    table: list[tuple[str, ...]] = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "detectable")]
     for row in comparison.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
         a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
         text_a, text_b, ratio = (_format_estimate(each, is_share=row.ratio is None) for each in (a, b, row.ratio))
         table.append((name, text_a, text_b, ratio, format_min_detectable_difference(row.ratio)))
+    if not any(cells[-1] for cells in table[1:]):
+        return [cells[:-1] for cells in table]
     return table
 
 
 def format_min_detectable_difference(ratio: Ratio | None) -> str:
-    if ratio is None or ratio.min_detectable is None:
+    if ratio is None or ratio.min_detectable is None or ratio.pairs < MIN_PAIRS:
         return ""
-    # With only two or three pairs of runs, the smallest detectable difference is huge. The exact number would not be
-    # useful, so it is not printed.
     if ratio.min_detectable >= MAX_PRINTED_DETECTABLE_RATIO:
         return "over tenfold"
     return format_fraction_as_percent(ratio.min_detectable - 1)

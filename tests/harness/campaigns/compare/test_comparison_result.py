@@ -42,8 +42,8 @@ def test_table_has_counts_shares_quantiles_and_ratios_with_intervals() -> None:
     runs_b = [make_measured_run(STALE_FOLLOWER_READ, seed=seed, latency_ms=4.0 + 2 * seed) for seed in range(4)]
     comparison = compare_measured_runs(runs_a, runs_b)
     rows = {row[0]: row[1:] for row in format_comparison_table(comparison)[1:]}
-    assert rows["runs"] == ("4", "4", "-", "")
-    assert rows["violation (share of runs)"] == ("0  [0, 0.4899]", "1  [0.5101, 1]", "-", "")
+    assert rows["runs"] == ("4", "4", "-")
+    assert rows["violation (share of runs)"] == ("0  [0, 0.4899]", "1  [0.5101, 1]", "-")
     assert rows["availability (share of operations answered)"][0].startswith("0.75  [0.75, 0.75]")
     assert rows["latency p50 (ms)"][2] == "2  [1.882, 2.125]"
     assert rows["without an answered write after a killed leader, median (s)"][0].startswith("0.5")
@@ -56,7 +56,7 @@ def test_table_shows_dashes_for_a_run_without_measurements(tmp_path: Path) -> No
     record = replace(make_result_for_unstarted_run(Plan(seed=1), "no free port"), run=str(tmp_path / "nowhere"))
     comparison = compare_measured_runs([compute_run_performance_metrics(record, Plan())], [make_measured_run()])
     rows = {row[0]: row[1:] for row in format_comparison_table(comparison)[1:]}
-    assert rows["latency p50 (ms)"] == ("-", "2", "-", "")
+    assert rows["latency p50 (ms)"] == ("-", "2", "-")
     assert rows["availability (share of operations answered)"][0] == "-"
 
 
@@ -64,3 +64,12 @@ def test_page_plots_every_metric_and_highlights_only_the_worse_one() -> None:
     page = render_comparison_page(compare_measured_runs(*make_runs_with_slowdown(1.2)))
     assert page.count("<svg viewBox") == len(METRICS)
     assert page.count('class="worse"') == 1
+
+
+@pytest.mark.parametrize("pairs, columns", [(2, 4), (7, 4), (8, 5)])
+def test_detectable_differences_are_shown_only_with_enough_pairs(pairs: int, columns: int) -> None:
+    comparison = compare_measured_runs(*make_runs_with_slowdown(1.0, pairs))
+    assert {len(row) for row in format_comparison_table(comparison)} == {columns}
+    markdown = render_comparison_markdown(comparison)
+    assert f"\n|{'---|' * columns}\n| runs |" in markdown
+    assert ("the last column" in markdown) == (columns == 5)
