@@ -63,6 +63,10 @@ class ComparisonRow(msgspec.Struct, frozen=True):
     b: Estimate
     ratio: Ratio | None = None
 
+    @property
+    def label(self) -> str:
+        return next((metric.name for metric in METRICS if metric.json_name == self.name), self.name)
+
 
 class Comparison(msgspec.Struct, frozen=True):
     """The result of a comparison of build B with build A. `compare --json` prints it."""
@@ -263,7 +267,7 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
     """
     table: list[tuple[str, ...]] = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "detectable")]
     for row in comparison.rows:
-        name = f"{row.name} ({row.unit})" if row.unit else row.name
+        name = f"{row.label} ({row.unit})" if row.unit else row.label
         a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
         text_a, text_b, ratio = (_format_estimate(each, is_share=row.ratio is None) for each in (a, b, row.ratio))
         table.append((name, text_a, text_b, ratio, format_min_detectable_difference(row.ratio)))

@@ -31,6 +31,7 @@ class ComparisonMetric(msgspec.Struct, frozen=True):
     name: str
     unit: str
     more_is_better: bool = False
+    json_name: str | None = None  # its earlier name, by which programs find its row in `--json`
 
 
 METRICS = (
@@ -43,7 +44,9 @@ METRICS = (
     ComparisonMetric("p99", "latency p99", "ms"),
     ComparisonMetric("cpu", "processor time per operation", "ms"),
     ComparisonMetric("written", "written to disk per operation", "KiB"),
-    ComparisonMetric("failover", "without an answered write after a killed leader, median", "s"),
+    ComparisonMetric(
+        "failover", "failover time, median", "s", json_name="without an answered write after a killed leader, median"
+    ),
 )
 
 

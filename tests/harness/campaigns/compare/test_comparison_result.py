@@ -46,7 +46,8 @@ def test_table_has_counts_shares_quantiles_and_ratios_with_intervals() -> None:
     assert rows["violation (share of runs)"] == ("0  [0, 0.4899]", "1  [0.5101, 1]", "-")
     assert rows["availability (share of operations answered)"][0].startswith("0.75  [0.75, 0.75]")
     assert rows["latency p50 (ms)"][2] == "2  [1.882, 2.125]"
-    assert rows["without an answered write after a killed leader, median (s)"][0].startswith("0.5")
+    assert rows["failover time, median (s)"][0].startswith("0.5")
+    assert comparison.rows[-1].name == "without an answered write after a killed leader, median", "as in --json"
     markdown = render_comparison_markdown(comparison)
     assert "| latency p99 (ms) |" in markdown
     assert markdown.count("| violation |") == 4
