@@ -76,6 +76,7 @@ class Verdict(msgspec.Struct, kw_only=True):
     - `first_impossible`: the first operation that cannot be linearized.
     - `possible_states`: states that this operation could legally have seen.
     - `possible_states_complete`: true if that list of states is exhaustive.
+    - `saw_possible_state`: true if the operation saw one of them, like a cas that is wrong only for what it wrote.
     - `prefix`: the last operations that could be linearized before the violation, each with the state after it.
     - `prefix_length`: the total number of operations that could be linearized before the violation.
     - `core`: a counterexample, which is a small set of operations that shows the violation. The field `taken_as` says
@@ -107,6 +108,7 @@ class Verdict(msgspec.Struct, kw_only=True):
     prefix_length: int = 0
     possible_states: list[str] = []
     possible_states_complete: bool = False
+    saw_possible_state: bool = False
     core: list[dict[str, Any]] = []
     core_is_sufficient: bool = False
     core_from: str = ""

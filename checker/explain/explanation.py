@@ -55,7 +55,7 @@ from .minimal_counterexample import MinimalCore
 from .register_value_lifetimes import collect_value_lifetimes
 from .user_model_counterexample import minimize_user_model_counterexample
 from .violation_diagnosis import Diagnosis
-from .violation_message import FailureAnalysis, compose_violation_message, look_up_operations_as_recorded
+from .violation_message import FailureAnalysis, compose_violation_message, could_observe, look_up_operations_as_recorded
 from .worst_violation import WorstViolation, find_worst_violation
 
 if TYPE_CHECKING:
@@ -369,6 +369,7 @@ def _store_analysis_in_verdict(
     verdict.rule = diagnosis.rule
     verdict.possible_states = [_format_state(model, state) for state in analysis.possible.states]
     verdict.possible_states_complete = analysis.possible.is_complete
+    verdict.saw_possible_state = could_observe(model, analysis.possible, failure.impossible)
     if core is not None:
         verdict.core = _format_core_rows(core, analysis.recorded)
         if core.from_any_state:

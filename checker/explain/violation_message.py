@@ -48,7 +48,7 @@ def compose_violation_message(model: Model, impossible_op: Op, analysis: Failure
     headline = response_formatting.describe_operation_and_its_result(model, impossible_op)
     anomaly = rules.NAMED.get(analysis.diagnosis.rule)
     if anomaly and reason:
-        if not isinstance(model, Register) or not possible.states or _could_observe(model, possible, impossible_op):
+        if not isinstance(model, Register) or not possible.states or could_observe(model, possible, impossible_op):
             return f"{headline}, {anomaly}: {reason}."
         states = _describe_states(model, possible)
         if possible.is_complete:
@@ -73,7 +73,7 @@ def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStat
     contradicts_itself = isinstance(model, Register) and impossible.type == FAIL and model.effect(impossible) is None
     # Do not list the legal values if the operation saw one of them, because that would confuse the user. For example, a
     # cas may find the value that it expects, and be wrong only because of the value that it writes.
-    if _could_observe(model, possible, impossible) or contradicts_itself:
+    if could_observe(model, possible, impossible) or contradicts_itself:
         return "no order of the operations allows that"
     if not possible.states or _has_only_raw_description(model, possible):
         return "no order of the operations explains that"
@@ -98,7 +98,7 @@ def _has_only_raw_description(model: Model, possible: PossibleStates) -> bool:
     return has_composite_state and type(model).describe is Model.describe
 
 
-def _could_observe(model: Model, possible: PossibleStates, impossible: Op) -> bool:
+def could_observe(model: Model, possible: PossibleStates, impossible: Op) -> bool:
     """Checks whether the value that the operation saw is one of the values that it could legally have seen."""
     effect = model.effect(impossible)
     return effect is not None and effect.requires is not NOTHING and effect.requires in possible.states

@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.checker.explain.text_formatting import format_value
 from splitbrain.checker.verdict import SUPPORTING
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
@@ -283,11 +282,9 @@ def _summarize_retries(operation: RecordedOperation) -> str:
 
 
 def _format_possible_states(verdict: dict[str, Any]) -> str:
-    possible = verdict.get("possible_states") or []
-    match verdict.get("first_impossible"):
-        case {"f": "cas", "type": "ok", "value": [expected, _]} if format_value(expected) in possible:
-            return ""  # The state allows it. What it wrote contradicts another operation.
-    names = [_abbreviate_state(str(state)) for state in possible]
+    if verdict.get("saw_possible_state"):
+        return ""
+    names = [_abbreviate_state(str(state)) for state in verdict.get("possible_states") or []]
     if len(names) > MAX_LISTED_STATES:
         names[MAX_LISTED_STATES - 2 : -1] = [ELLIPSIS]
     states = " or ".join(names)

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.checker import History, check
+from splitbrain.checker.file_check import resolve_model
 from splitbrain.harness.reports.counterexample import (
     build_counterexample_table_rows,
     describe_faults_and_leader_at_violation,
@@ -141,9 +143,23 @@ def test_long_list_of_possible_states_is_shortened(violation_run: Path, tmp_path
     assert build_counterexample_table_rows(read_run(folder))[-1].states == "28 or 29 or 30 or 31 or … or 53"
 
 
-@pytest.mark.parametrize("expected_value, states", [(51, ""), (50, "51 or 57")])
-def test_states_are_not_held_against_a_cas_that_one_of_them_allows(violation_run, tmp_path, expected_value, states):
+@pytest.mark.parametrize("padding", ["", "x" * 300], ids=["short", "shortened"])
+@pytest.mark.parametrize("expected, has_states", [("a", False), ("c", True)])
+def test_states_are_not_held_against_a_cas_that_one_of_them_allows(
+    violation_run, tmp_path, padding, expected, has_states
+):
+    """Both cas operations overlap, so the second may have found "a" too."""
+    write = {"process": 0, "f": "write", "value": f"a{padding}"}
+    first = {"process": 0, "f": "cas", "value": [f"a{padding}", "b"]}
+    second = {"process": 1, "f": "cas", "value": [f"{expected}{padding}", "d"]}
+    steps = [(write, "invoke"), (write, "ok"), (first, "invoke"), (second, "invoke"), (first, "ok"), (second, "ok")]
+    verdict = check(
+        History.from_events([{**op, "type": type_} for op, type_ in steps]), resolve_model("cas-register", None, {})
+    ).as_dict()
     folder = shutil.copytree(violation_run, tmp_path / "run")
-    cas = {**read_run(folder).invalid_verdict["first_impossible"], "f": "cas", "value": [expected_value, 58]}
-    update_json_file(folder / "checks" / "register.json", first_impossible=cas, possible_states=["51", "57"])
-    assert build_counterexample_table_rows(read_run(folder))[-1].states == states
+    stored = read_run(folder).invalid_verdict
+    verdict["first_impossible"]["invoke_index"] = stored["first_impossible"]["invoke_index"]
+    update_json_file(
+        folder / "checks" / "register.json", **{name: verdict[name] for name in verdict if "possible" in name}
+    )
+    assert bool(build_counterexample_table_rows(read_run(folder))[-1].states) == has_states
