@@ -34,7 +34,7 @@ NO_ORDER = "no-order"  # The responses have no linearization, and no more specif
 NAMED = {
     STALE: "a stale read",
     LOST: "which shows a lost update",
-    REPLACED_TWICE: "which shows a lost update",
+    REPLACED_TWICE: "so a value was replaced twice",
     STALE_VALUE: "a stale value",
     STALE_OR_LOST: "a stale read or a lost update",
 }

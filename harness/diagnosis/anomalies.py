@@ -97,7 +97,7 @@ _OF_ANY_WORKLOAD = (
     ),
     AnomalyType(
         rules.REPLACED_TWICE,
-        "two updates took the same value away, so one of them was lost",
+        "a value was replaced twice",
         sign_of=_IGNORED_CAS,
         may_be=_DAMAGE,
         follows_from=(*_MISSING_REVISION, *EXTRA_UPDATES),
