@@ -9,6 +9,7 @@ import msgspec
 from splitbrain.checker.fate.record import Fate
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation, sort_root_causes_first
+from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.experiment import read_experiment
@@ -19,6 +20,7 @@ from splitbrain.harness.reports.overview.picture import Picture, draw_picture
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.statements import SentStatements, list_sent_statements
 from splitbrain.harness.reports.text.findings import (
+    describe_failure_signature,
     format_finding_as_line,
     format_finding_for_terminal,
     name_violation,
@@ -80,7 +82,11 @@ def build_overview(run: RunFiles) -> Overview | None:
         statements=list_sent_statements(run) if primary.check == Check.HISTORY else [],
         picture=draw_picture(run, story) if story else None,
         cause=experiment.lines if experiment else [],
-        other_violations=[*_list_other_violations(run, primary), *_summarize_symptoms(run)],
+        other_violations=[
+            *_explain_wider_role(primary),
+            *_list_other_violations(run, primary),
+            *_summarize_symptoms(run),
+        ],
         cautions=_list_cautions(run),
         commands=_suggest_commands(run),
     )
@@ -120,6 +126,14 @@ def _shorten_line(line: str) -> str:
     if len(line) <= MAX_LINE_LENGTH:
         return line
     return f"{line[: MAX_LINE_LENGTH // 2]} {ELLIPSIS} {line[-MAX_LINE_LENGTH // 3 :]}"
+
+
+def _explain_wider_role(primary: Finding) -> list[str]:
+    """The example of `stale-read/follower` may be a deposed leader's read, if followers served stale reads too."""
+    if not primary.part or primary.role not in EXPLAINED_ROLES.get(primary.part, ()):
+        return []
+    signature = compute_finding_signature(primary)
+    return [f"{describe_failure_signature(signature)}, so the signature of both is {signature}"]
 
 
 def _list_other_violations(run: RunFiles, primary: Finding) -> list[str]:

@@ -18,6 +18,7 @@ from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness import corpus
 from tests.support.harness.black_box_run import write_black_box_run
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.report_html import decode_embedded_json, extract_section
@@ -145,3 +146,18 @@ def test_overview_fits_the_first_screen(browser: Browser, tmp_path: Path) -> Non
     report.page.set_viewport_size({"width": 400, "height": 800})
     assert report.page.evaluate("document.querySelector('#overview').scrollWidth") <= 400
     assert report.console_messages == []
+
+
+@pytest.mark.parametrize(
+    "part, lines",
+    [
+        ("deposed-leader", []),
+        ("follower", ["a stale read at a follower, so the signature of both is stale-read/follower"]),
+    ],
+)
+def test_overview_says_why_the_signature_has_another_role_than_the_example(tmp_path, part, lines):
+    folder = corpus.unpack("builtin-stale-read", tmp_path)
+    update_json_file(
+        folder / "run.json", findings=[{**read_run(folder).metadata["findings"][0], "part": part}], symptoms=[]
+    )
+    assert build_overview(read_run(folder)).other_violations == lines
