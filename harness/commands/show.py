@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 from rich.markup import escape
 from rich.table import Column, Table
 
@@ -24,6 +26,8 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     print_verdict,
 )
+from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.faults.compound.records import SICKNESS_EVIDENCE, Sickness
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.reports.causes.incident import list_conflicting_responses
@@ -90,6 +94,7 @@ def print_saved_run_summary(
         print_overview(overview)
         _print_counterexample(build_counterexample_table_rows(files, list_conflicting_responses(files)))
         print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
+        print_lines_with_label("sick leader", *_describe_pauses_under_sick_leaders(files))
         print_next_steps(folder, overview.commands)
         return
     headline, *details = explain_outcome(files)
@@ -97,12 +102,23 @@ def print_saved_run_summary(
     print_client_errors(files.client_errors, outcome)
     print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
     print_lines_with_label("caveats", *files.metadata.get("caveats", []))
+    print_lines_with_label("sick leader", *_describe_pauses_under_sick_leaders(files))
     if outcome == Outcome.PASS:
         print_lines_with_label("never hit", *describe_roles_missed_by_faults(files.metadata.get("faults_by_role", {})))
     if coverage := files.coverage:
         print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))
     for label, command_line in _suggest_next_commands(files):
         print_plain(f"{label:<18}  {command_line}")
+
+
+def _describe_pauses_under_sick_leaders(files: RunFiles) -> Iterator[str]:
+    """Leaves out the outages, which are caveats or violations."""
+    for fault in files.faults:
+        for record in fault.phases:
+            sickness = msgspec.convert(record.evidence.get(SICKNESS_EVIDENCE), Sickness | None)
+            if sickness and not sickness.is_outage:
+                condition = COMPOUND_FAULTS[fault.kind].sickness.format(sickness.node)
+                yield f"updates paused for {sickness.pause_seconds:.1f} s while {condition}"
 
 
 def _print_counterexample(rows: list[CounterexampleRow]) -> None:
