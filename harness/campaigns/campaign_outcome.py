@@ -207,6 +207,7 @@ def _summarize_group(
         story=example.story,
         cause=cause,
         kept_cause=kept_cause,
+        is_primary=example.is_primary,
         first_seen=first_seen,
         last_without=last_without,
         earlier_campaigns=campaigns_with_failure,

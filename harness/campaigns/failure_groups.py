@@ -104,6 +104,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     warnings: list[str] = []  # about the marks that cover it
     last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
     kept_cause: str = ""  # what the latest experiment that decided has shown, in this night or an earlier one
+    is_primary: bool = True  # whether the report of `run` is about this failure
 
     @property
     def remarks(self) -> list[str]:

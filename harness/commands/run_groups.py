@@ -31,6 +31,7 @@ class RunGroup(msgspec.Struct, frozen=True):
     evidence: list[str] = []  # one line for each needed condition
     came_without: ConditionSet = ConditionSet()  # what earlier groups with this signature need
     leads: list[str] = []  # one line for each condition that may be needed
+    is_primary: bool = True  # whether the report of `run` is about this failure
 
     @property
     def title(self) -> str:
@@ -54,7 +55,7 @@ def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
     for other in others:
         is_own_group = find_group_signature(other.signature, signatures) == other.signature
         if is_own_group and all(group.signature != other.signature for group in groups):
-            groups.append(RunGroup(other.signature, [], other.run, None))
+            groups.append(RunGroup(other.signature, [], other.run, None, is_primary=other.is_primary))
     ranks = {signature: rank for rank, signature in enumerate(signatures)}
     return sorted(groups, key=lambda group: ranks.get(group.signature, len(ranks)))
 
@@ -79,13 +80,15 @@ def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGro
     # The experiment may know more, from earlier searches.
     decided = experiment.needs.expand() if experiment else frozenset()
     leads = [lead for lead in learned.evidence.leads if lead.condition not in decided]
+    example = example or own[min(own)]
     return RunGroup(
         learned.signature,
         list(own),
-        (example or own[min(own)]).run,
+        example.run,
         experiment.summary if experiment else None,
         learned.evidence.conditions,
         [describe_need(support) for support in learned.evidence.needed],
         learned.came_without,
         [f"may need {lead.condition.describe()}: {lead.counts} (not yet confirmed)" for lead in leads],
+        is_primary=learned.signature not in compute_violation_signatures(example.findings)[1:],
     )

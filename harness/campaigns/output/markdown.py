@@ -60,7 +60,11 @@ def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary
         return {}
     run_folder = report.folder.parent / group.run
     pages = {"Report": run_folder / "report.html", "Step by step": run_folder / "visualiser.html"}
-    return {title: os.path.relpath(page, report.folder) for title, page in pages.items() if page.is_file()}
+    links = {title: os.path.relpath(page, report.folder) for title, page in pages.items() if page.is_file()}
+    if not group.is_primary and "Report" in links:
+        # The report's first screen and the visualiser show another failure.
+        return {"Report": f"{links['Report']}#findings"}
+    return links
 
 
 def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:

@@ -80,6 +80,7 @@
       await startSequenceDiagram(container).catch((error) => showDrawingError(container, "The steps", error));
     }
     makeOverflowingBoxesFocusable();
+    if (location.hash === "#findings") document.getElementById("findings")?.setAttribute("open", "");
     // Drawing has moved the section that the URL points to, so the page must scroll there again.
     if (/^#\w+$/.test(location.hash)) document.getElementById(location.hash.slice(1))?.scrollIntoView();
     await new Promise((resolve) => { setTimeout(resolve); });

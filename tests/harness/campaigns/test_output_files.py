@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns import campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.output.markdown import find_report_links_of_example_run, format_github_annotations
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -157,6 +157,18 @@ def test_further_failure_of_a_run_names_the_first(tmp_path: Path) -> None:
     report = run_campaign_with_findings(tmp_path, [make_exit("a"), make_exit("b")], [make_exit("c")])
     first, further, _ = summarize_failure_groups(report)
     assert further.cause == f"not known; the same run also shows {first.id}"
+
+
+def test_link_of_a_further_failure_leads_past_the_first(tmp_path: Path) -> None:
+    report = run_campaign_with_findings(tmp_path, [make_exit("a"), make_exit("b")])
+    first, further = summarize_failure_groups(report)
+    run_folder = report.folder.parent / first.run
+    run_folder.mkdir(exist_ok=True)
+    for name in ("report.html", "visualiser.html"):
+        (run_folder / name).touch()
+    links = find_report_links_of_example_run(report, first)
+    assert list(links) == ["Report", "Step by step"]
+    assert find_report_links_of_example_run(report, further) == {"Report": f"{links['Report']}#findings"}
 
 
 def test_resuming_removes_half_written_files(tmp_path: Path) -> None:

@@ -130,7 +130,7 @@ def test_keep_going_explains_each_violation_once_and_lists_all_at_the_end(store_
     assert "seed 3: bad index" not in printed
     assert "folder-3" in printed
     assert re.search(r"^report .*folder-2$", printed, re.MULTILINE)
-    outcome, first, first_folder, second, second_folder = printed.splitlines()[-5:]
+    outcome, first, first_folder, second, _, second_folder = printed.splitlines()[-6:]
     assert (Path(first_folder.strip()).name, Path(second_folder.strip()).name) == ("folder-2", "folder-4")
     assert outcome == "violation  5 runs: 3 violation, 2 pass"
     assert first.startswith("    runs 2, 3 and 4: ")
@@ -254,6 +254,16 @@ def test_summary_states_a_condition_once_and_as_surely_as_it_is_known(
     print_results_of_runs(make_runs_that_fail_with_scans(tmp_path, count))
     printed = capsys.readouterr().out
     assert re.findall(r"(?:may need|needs) [^;\n]*", printed) == [*claims, "needs no fault: 1 of 1 run without faults"]
+
+
+def test_summary_says_where_the_report_has_a_further_failure(tmp_path, capsys):
+    result = make_run_result(Plan(), Outcome.VIOLATION, [])
+    result.run = str(tmp_path)
+    result.findings = [Finding(result.outcome, "history", rules.LOST), Finding(result.outcome, "exit", part="bad page")]
+    print_results_of_runs([result])
+    _, first, further = capsys.readouterr().out.split("run 1: ")
+    assert "Other findings" not in first
+    assert "Other findings" in further
 
 
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):

@@ -79,7 +79,7 @@ def test_overview_has_the_experiment_and_no_noise(tmp_path: Path, capsys: pytest
         assert "a power cut is enough: 5 of 5 runs" in text
         assert "adapter bug: KeyError" in text
         assert "noisy" not in text
-    assert extract_section(page, "run").partition("<details>")[2].count("noisy") == 3
+    assert extract_section(page, "run").partition("<details")[2].count("noisy") == 3
     assert shlex.join(["replay", str(folder)]) in printed
     run_command_line(["show", str(folder), "--json"])
     assert json.loads(capsys.readouterr().out)["experiment"]["conclusion"] == "faults-are-enough"
