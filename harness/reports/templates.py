@@ -161,7 +161,7 @@ def _format_as_markdown_code(text: str) -> Markup:
 
 def _render_code_spans(text: str) -> Markup:
     """Escapes a message for HTML, and shows the names that it has in backticks as code."""
-    html = re.sub(r"(?<!\S)`([^`]+)`(?!\w)", r"<code>\1</code>", str(Markup.escape(text)))
+    html = re.sub(r"(?<![^\s(])`([^`]+)`(?!\w)", r"<code>\1</code>", str(Markup.escape(text)))
     return Markup(html)  # noqa: S704 - The text is escaped.
 
 

@@ -12,6 +12,13 @@
     return element;
   }
 
+  /* Returns the nodes for a step's text, like `_render_code_spans` in templates.py. A log line stays as it is. */
+  function renderStepText(step) {
+    if (step.kind === "log") return [step.text];
+    const parts = step.text.split(/(?<![^\s(])`([^`]+)`(?!\w)/);
+    return parts.map((part, index) => (index % 2 ? createElement("code", "", part) : part));
+  }
+
   function createSvgElement(tag, attributes, text) {
     const element = document.createElementNS(SVG_NAMESPACE, tag);
     for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
@@ -143,6 +150,7 @@
   }
 
   Object.assign(page, {
-    createArrowheadMarker, createElement, createSvgElement, deliveredArrows, drawClusterState, unreachablePeers,
+    createArrowheadMarker, createElement, createSvgElement, deliveredArrows, drawClusterState, renderStepText,
+    unreachablePeers,
   });
 })(window.Splitbrain);

@@ -62,7 +62,7 @@
         `step ${step.kind}`,
         createElement("time", "", formatSeconds(step.atNs)),
         createLifelines(step, xByNode, width),
-        createElement("span", "text", step.text),
+        createElement("span", "text", ...page.renderStepText(step)),
       );
       if (onStepClick) {
         row.type = "button";

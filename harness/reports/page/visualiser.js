@@ -31,7 +31,7 @@
     const steps = currentSteps();
     const step = steps[state.stepIndex];
     drawClusterState(step, elementById("scene"));
-    elementById("step-text").textContent = step.text;
+    elementById("step-text").replaceChildren(...page.renderStepText(step));
     elementById("step-caption").textContent = step.caption;
     elementById("about").textContent = state.chapters[state.chapterIndex].description;
     elementById("position").max = String(steps.length - 1);
