@@ -21,7 +21,7 @@ class Ground(Enum):
     LOCAL_FORK = Anomaly.DIVERGED, "{fork}. Other nodes may still have had the update."
     LONE_HOLDER = (
         Anomaly.DIVERGED,
-        "It was never acknowledged, and only {holders} showed it, in the middle of the list.",
+        "The update was never acknowledged, and only {holders} showed it, in the middle of the list.",
     )
     FINAL_READS = Anomaly.LOST, "{final_reads}{unobserved}."
     LASTING_FORK = Anomaly.LOST, "{fork}, and the update was never seen again{unobserved}."
