@@ -2,6 +2,9 @@
 
 A run may mix several workloads in one history. As in the original run, each workload is checked separately.
 
+A run's *core*, counterexample/core.jsonl, is an excerpt of its history. It lacks the earlier writes of the values that
+it shows, and the later responses that tell a stale read from a loss. So the history is checked in its place.
+
 The parts of the harness that only runs need are imported late: they take longer than the check of a plain file.
 """
 
@@ -9,7 +12,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,11 +22,14 @@ from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.checker.untested_history import downgrade_if_untested
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import CheckSettings
+from splitbrain.harness.commands.terminal_output import print_notice
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import JSON_READ_ERRORS
 
 HISTORY_FILE = "history.jsonl"
+CORE_FILE = "counterexample/core.jsonl"
 # To check a saved run again, `splitbrain check` needs these fields in every event of the run's history. A history that
 # Splitbrain has recorded always has them.
 REQUIRED_EVENT_FIELDS = (
@@ -80,6 +86,8 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     For a run's results folder, the list has one entry for each known workload in the run's history. With --model, only
     the workloads that use that model are listed.
     """
+    if path.is_file() and path.absolute().match(CORE_FILE):
+        return [_choose_history_for_core(path, settings)]
     history = path / HISTORY_FILE
     if not history.is_file():
         return [HistoryToCheck(path, settings.workload)]
@@ -106,6 +114,32 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
     workloads = [name for name in WORKLOADS if name in present and settings.model in {None, WORKLOADS[name].model}]
     return [HistoryToCheck(history, workload) for workload in workloads] or [HistoryToCheck(history, None)]
+
+
+def _choose_history_for_core(core: Path, settings: CheckSettings) -> HistoryToCheck:
+    folder = core.absolute().parents[1]
+    print_notice(f"{escape_single_line(core)} is an excerpt: alone, it may show another violation, or none")
+    if not settings.overrides_check_of_run and (verdict := _find_verdict_of_core(folder)):
+        whole = HistoryToCheck(folder / HISTORY_FILE, verdict["workload"])
+        if whole in list_histories_to_check(folder, settings):
+            # The workload may have several anomalies, of which the check explains only one.
+            workload, rule = map(escape_single_line, (whole.workload, verdict.get("rule") or "a violation"))
+            print_notice(f"checking the run's workload {workload} instead, in which the excerpt shows {rule}")
+            return whole
+    return HistoryToCheck(core, settings.workload)
+
+
+def _find_verdict_of_core(folder: Path) -> dict[str, Any] | None:
+    """Returns None if the core was edited, or if its run is gone or was not recorded by Splitbrain."""
+    from splitbrain.harness.reports.run_loader import read_run
+
+    try:
+        run = read_run(folder)
+        rows = msgspec.json.Decoder().decode_lines((folder / CORE_FILE).read_bytes())
+    except JSON_READ_ERRORS:
+        return None
+    verdict = run.invalid_verdict or {}
+    return verdict if rows == verdict.get("core") and not run.imported_from else None
 
 
 def require_known_workload(name: str, files: list[Path]) -> None:

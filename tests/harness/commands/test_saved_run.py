@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.reports.run_report import write_counterexample
+from tests.support.harness import corpus
 from tests.support.harness.cli import RunCli
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
 
@@ -95,3 +97,29 @@ def test_report_option_does_not_change_the_verdict(
     for report_options in ([], ["--report", "--out", str(tmp_path / "pages")]):
         result = splitbrain("check", str(tmp_path), "--workload", "register", *report_options)
         assert result.returncode == status, result.stderr
+
+
+@pytest.fixture
+def core(tmp_path: Path) -> Path:
+    """Returns the core of a run with a stale read."""
+    return write_counterexample(corpus.unpack("builtin-stale-read", tmp_path)) / "core.jsonl"
+
+
+def test_core_gets_the_violation_of_its_run(splitbrain: RunCli, core: Path) -> None:
+    result = splitbrain("check", str(core), "--json")
+    assert (result.returncode, json.loads(result.stdout)["rule"]) == (1, "stale-read")
+    assert "checking the run's workload register instead, in which the excerpt shows stale-read" in result.stderr
+
+
+@pytest.mark.parametrize("change", ["edit", "model", "run.json", "history.jsonl"])
+def test_core_that_is_checked_alone_gets_a_warning(splitbrain: RunCli, core: Path, change: str) -> None:
+    options = []
+    if change == "edit":
+        core.write_text(core.read_text().partition("\n")[2])
+    elif change == "model":
+        options = ["--model", "cas-register"]
+    else:
+        (core.parents[1] / change).unlink()
+    result = splitbrain("check", str(core), "--json", *options)
+    assert json.loads(result.stdout)["operations"] == len(core.read_text().splitlines())
+    assert "is an excerpt" in result.stderr
