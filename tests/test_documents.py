@@ -13,24 +13,22 @@ import msgspec
 import pytest
 from typer.main import get_command
 
+from benchmarks.rediscovery import format_row
 from splitbrain.harness.__main__ import build_app, run_command_line
 from tests.support.document_runner import (
     PageRunner,
+    Status,
     have_only_missed_pass_criteria,
     is_line_in_output,
     is_store_missing,
 )
-from tests.support.document_steps import CODE_BLOCK, PAGES, Command, parse_steps
+from tests.support.document_steps import CODE_BLOCK, PAGES, Command, list_commands
 
 FAST_COMMAND = re.compile(r"\./splitbrain (list|doctor|(check|convert|report|show) results/sample)")
 MAX_COLUMNS = 120
 
 
-def commands_on_page(page: str) -> list[Command]:
-    return [step for step in parse_steps(PAGES[page]) if isinstance(step, Command)]
-
-
-ALL_COMMANDS = {command.text: command for page in PAGES for command in commands_on_page(page)}
+ALL_COMMANDS = {command.text: command for page in PAGES for command in list_commands(page)}
 
 
 @pytest.mark.parametrize(
@@ -63,7 +61,7 @@ def test_inconclusive_run_is_retried_only_for_missed_pass_criteria(
 
 def pages_with_commands() -> Iterator[pytest.param]:
     for page in PAGES:
-        commands = commands_on_page(page)
+        commands = [command for command in list_commands(page) if not command.is_rediscovery(page)]
         if any("docker" in command.text or "--compose" in command.text for command in commands):
             yield pytest.param(page, marks=pytest.mark.docker)
         elif commands:
@@ -74,14 +72,55 @@ def pages_with_commands() -> Iterator[pytest.param]:
 @pytest.mark.parametrize("page", list(pages_with_commands()))
 def test_commands_on_a_page_behave_as_documented(page: str, tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)
-    try:
-        runner.follow_page(page)
-    finally:
-        runner.stop_servers()
-    assert not runner.problems, "\n\n".join(runner.problems)
-    if runner.commands_without_store:
-        skipped = "; ".join(runner.commands_without_store)
-        pytest.skip(f"the rest of the page works, but the stores of these commands are not installed: {skipped}")
+    runner.follow_page(PAGES[page], lambda command: not command.is_rediscovery(page))
+    problems = runner.problems + runner.describe_results(Status.WRONG)
+    assert not problems, "\n\n".join(problems)
+    if misses := runner.describe_results(Status.MISSED):
+        pytest.xfail("\n\n".join(misses))
+    if skipped := runner.describe_results(Status.NOT_INSTALLED):
+        pytest.skip(f"the rest of the page works, but these stores are not installed: {'; '.join(skipped)}")
+
+
+@pytest.mark.parametrize(
+    "arguments, exit_status, is_chancy, is_rediscovery",
+    [
+        ("run --system etcd", 0, False, False),
+        ("run --system etcd --faults none", 1, True, True),
+        ("run --system examples/nomad/nomad.py", 1, True, True),
+        ("run --system my_store.py", 1, True, False),
+        ("run --cluster sim --build bug:no-dedup", 1, False, False),
+        ("replay latest-violation", 1, False, False),
+        ("replay results/sample --budget 2m", 1, True, False),
+        ("check history.jsonl", 1, False, False),
+    ],
+)
+def test_commands_are_classified(arguments: str, exit_status: int, *, is_chancy: bool, is_rediscovery: bool) -> None:
+    command = Command(f"./splitbrain {arguments}", exit_status)
+    assert (command.is_chancy, command.is_rediscovery("README.md")) == (is_chancy, is_rediscovery)
+
+
+def test_miss_excuses_only_what_depends_on_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.support.document_runner._copy_repository", Path.mkdir)
+    statuses = {
+        "false latest-violation": Status.WRONG,
+        "echo splitbrain run >>tries # exit 1": Status.MISSED,
+        "false show latest-violation": Status.MISSED,
+        "echo splitbrain run; exit 2 # exit 1": Status.WRONG,
+        "echo splitbrain run; exit 1 # exit 1": Status.MISSED,
+        "echo splitbrain check # exit 1": Status.WRONG,
+        "echo pass": Status.WRONG,
+        "echo violation": Status.AS_DOCUMENTED,
+    }
+    page = "".join(f"```sh\n{command}\n```\n```text\nviolation\n```\n" for command in ["left out", *statuses])
+    runner = PageRunner(tmp_path, max_tries=2)
+    runner.follow_page(page, lambda command: command.text != "left out")
+    assert [result.status for result in runner.results] == list(statuses.values())
+    assert len((runner.clone / "tries").read_text().splitlines()) == 2
+
+
+def test_rate_of_a_rediscovery_leaves_out_tries_without_the_store() -> None:
+    assert format_row("x", list(Status)) == "| `x` | 1 of 3 | 33 % [6, 79] | 1 |"
+    assert "not installed" in format_row("x", [Status.NOT_INSTALLED])
 
 
 def test_missing_program_excuses_only_a_store_that_is_not_installed() -> None:

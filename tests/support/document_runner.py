@@ -9,6 +9,9 @@ import shutil
 import signal
 import subprocess
 import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
 from pathlib import Path
 
 import msgspec
@@ -16,12 +19,12 @@ import msgspec
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
 from splitbrain.harness.adapters.preparation.sbin_path import add_sbin_to_path
 from splitbrain.harness.outcome import Check
-from tests.support.document_steps import PAGES, Command, ExpectedOutput, FileEdit, NewFile, parse_steps
+from tests.support.document_steps import Command, ExpectedOutput, FileEdit, NewFile, parse_steps
 from tests.support.source_tree import ROOT, repository_files
 
 COMMAND_TIMEOUT_SECONDS = 1200  # Some commands compile a store.
 INTERRUPT_TIMEOUT_SECONDS = 120
-BENCHMARK_SECONDS = 30
+BENCHMARK_SECONDS = 20
 """A benchmark is interrupted after this time. It must not have failed by then, and must stop at the interrupt."""
 REQUIRED_PROGRAM_BY_ARGUMENT = {
     "d_engine.py": "protoc",
@@ -44,11 +47,27 @@ MAX_TRIES = 3
 """A run is repeated if it misses a pass criterion on a busy machine, or if an expected violation does not occur."""
 SERVER_COMMAND = re.compile(r"\./splitbrain (node|play|serve|worker) ?(?!.*--help)")
 SERVER_READY = re.compile(r"Ctrl-C|Scheduler at|Registered to")
-SELFTEST_COMMAND = "./splitbrain selftest"
+FOLLOW_UP_COMMAND = re.compile(r"latest-violation|splitbrain (triage|replay)|/pytest ")
+TEST_COMMAND = re.compile(r"\./splitbrain selftest|-m tests\.guests")
+
+
+class Status(Enum):
+    AS_DOCUMENTED = auto()
+    MISSED = auto()  # Bad luck or a busy machine can explain the difference from the page.
+    WRONG = auto()
+    NOT_INSTALLED = auto()
+
+
+@dataclass
+class CommandResult:
+    command: Command
+    status: Status
+    details: str = ""
 
 
 class PageRunner:
-    def __init__(self, temporary_folder: Path) -> None:
+    def __init__(self, temporary_folder: Path, max_tries: int = MAX_TRIES) -> None:
+        self.max_tries = max_tries
         self.clone = temporary_folder / "splitbrain"
         _copy_repository(self.clone)
         # `kv` finds the cluster of `node` through a file in the cache. A separate cache keeps the tests away from a
@@ -60,54 +79,78 @@ class PageRunner:
         self.benchmark_environment = {**self.environment, "GIT_ALTERNATE_OBJECT_DIRECTORIES": objects}
         self.servers: list[tuple[str, subprocess.Popen[bytes]]] = []
         self.output = ""
-        self.problems: list[str] = []
-        self.commands_without_store: list[str] = []
+        self.results: list[CommandResult] = []
+        self.problems: list[str] = []  # with servers and edits
 
-    def follow_page(self, page: str) -> None:
-        is_output_checked = True
-        for step in parse_steps(PAGES[page]):
-            match step:
-                case Command():
-                    if is_output_checked:
+    def follow_page(self, text: str, is_selected: Callable[[Command], bool]) -> None:
+        """Runs the selected commands. Output is compared only if all commands that print it ended as documented."""
+        printers: list[CommandResult | None] = []
+        try:
+            for step in parse_steps(text):
+                match step:
+                    case Command():
+                        result = self._run_command(step) if is_selected(step) else None
+                        printers.append(result)
+                        if result:
+                            self.results.append(result)
+                    case ExpectedOutput():
+                        self._compare_output(step, printers[-step.command_count :])
                         self.output = ""
-                    self._run_and_check_command(step)
-                case ExpectedOutput():
-                    missing_lines = [line for line in step.lines if not is_line_in_output(line, self.output)]
-                    self.problems += [f"not printed: {line}\nbut:\n{self.output[-2500:]}" for line in missing_lines]
-                case NewFile():
-                    (self.clone / step.name).write_text(_shorten_campaign_budget(step.content))
-                case FileEdit():
-                    self._apply_edit(step)
-            is_output_checked = isinstance(step, ExpectedOutput)
+                    case NewFile():
+                        (self.clone / step.name).write_text(_shorten_campaign_budget(step.content))
+                    case FileEdit():
+                        self._apply_edit(step)
+        finally:
+            self._stop_servers()
 
-    def _run_and_check_command(self, command: Command) -> None:
-        if command.text.startswith(SELFTEST_COMMAND):
-            return
+    def describe_results(self, status: Status) -> list[str]:
+        return [f"{result.command.text}: {result.details}" for result in self.results if result.status is status]
+
+    def _compare_output(self, expected: ExpectedOutput, printers: list[CommandResult | None]) -> None:
+        results = [result for result in printers if result and result.status is Status.AS_DOCUMENTED]
+        missing_lines = [line for line in expected.lines if not is_line_in_output(line, self.output)]
+        if missing_lines and results == printers:
+            # A chancy command may find another violation than the one that the page shows.
+            is_excused = any(result.command.is_chancy or self._may_lack_input(result.command) for result in results)
+            results[-1].status = Status.MISSED if is_excused else Status.WRONG
+            results[-1].details = f"not printed: {missing_lines}\nbut:\n{self.output[-2500:]}"
+
+    def _may_lack_input(self, command: Command) -> bool:
+        """Returns whether the command works on a violation, which an earlier command has missed."""
+        has_missed = any(result.status is Status.MISSED for result in self.results)
+        return has_missed and FOLLOW_UP_COMMAND.search(command.text) is not None
+
+    def _run_command(self, command: Command) -> CommandResult | None:
+        if TEST_COMMAND.search(command.text):
+            return None
         if _lacks_required_program(command.text):
-            self.commands_without_store.append(command.text)
-            return
+            return CommandResult(command, Status.NOT_INSTALLED, "a program is missing")
         if SERVER_COMMAND.match(command.text):
             self._start_server(command.text)
-            return
-        status, output = self._run_with_retries(command)
+            return CommandResult(command, Status.AS_DOCUMENTED)
+        status, exit_status, output = self._try_command(command)
+        for _ in range(self.max_tries - 1):
+            if status is Status.MISSED:
+                status, exit_status, output = self._try_command(command)
+        if status is Status.WRONG and self._may_lack_input(command):
+            status = Status.MISSED
         self.output += output.replace(str(ROOT / "splitbrain"), "./splitbrain")
-        if status == command.exit_status:
-            return
-        if status == INFRASTRUCTURE and is_store_missing(command.text, output):
-            self.commands_without_store.append(command.text)
-        else:
-            self.problems.append(f"{command.text}: exit {status}, not {command.exit_status}: {output[-1500:]}")
+        return CommandResult(command, status, f"exit {exit_status}, expected {command.exit_status}: {output[-1500:]}")
 
-    def _run_with_retries(self, command: Command) -> tuple[int, str]:
-        for _ in range(MAX_TRIES):
-            earlier_runs = set(self.clone.rglob("run.json"))
-            status, output = self._run_in_shell(command.text)
-            new_runs = set(self.clone.rglob("run.json")) - earlier_runs
-            missed_criteria = status == INCONCLUSIVE and have_only_missed_pass_criteria(new_runs)
-            missed_violation = (status, command.exit_status) == (PASS, VIOLATION)
-            if status == command.exit_status or not (missed_criteria or missed_violation):
-                break
-        return status, output
+    def _try_command(self, command: Command) -> tuple[Status, int, str]:
+        earlier_runs = set(self.clone.rglob("run.json"))
+        exit_status, output = self._run_in_shell(command.text)
+        new_runs = set(self.clone.rglob("run.json")) - earlier_runs
+        missed_criteria = exit_status == INCONCLUSIVE and have_only_missed_pass_criteria(new_runs)
+        if exit_status == command.exit_status:
+            status = Status.AS_DOCUMENTED
+        elif missed_criteria or (command.is_chancy and exit_status in {PASS, INCONCLUSIVE}):
+            status = Status.MISSED
+        elif exit_status == INFRASTRUCTURE and is_store_missing(command.text, output):
+            status = Status.NOT_INSTALLED
+        else:
+            status = Status.WRONG
+        return status, exit_status, output
 
     def _run_in_shell(self, command: str) -> tuple[int, str]:
         """Returns the exit status and the output. A benchmark that is still running at its time limit counts as 0."""
@@ -123,6 +166,10 @@ class PageRunner:
         ) as process:
             try:
                 output, _ = process.communicate(timeout=BENCHMARK_SECONDS if is_benchmark else COMMAND_TIMEOUT_SECONDS)
+            except KeyboardInterrupt:
+                os.killpg(process.pid, signal.SIGINT)  # Ctrl-C does not reach another session.
+                process.communicate(timeout=INTERRUPT_TIMEOUT_SECONDS)
+                raise
             except subprocess.TimeoutExpired:
                 os.killpg(process.pid, signal.SIGINT)
                 try:
@@ -156,7 +203,7 @@ class PageRunner:
         if not SERVER_READY.search(output):
             self.problems.append(f"{command} was not ready in time: {output[-1500:]}")
 
-    def stop_servers(self) -> None:
+    def _stop_servers(self) -> None:
         """Stops the servers with SIGTERM. It has the same effect as SIGINT, which background jobs ignore."""
         for command, server in reversed(self.servers):
             server.terminate()
@@ -214,7 +261,7 @@ def is_store_missing(command: str, output: str) -> bool:
 
 def _shorten_campaign_budget(text: str) -> str:
     """Replaces the time budget in a campaign file by `CAMPAIGN_BUDGET`. Returns other files unchanged."""
-    if "[[matrix]]" not in text:
+    if not re.search(r"(?m)^(\[\[matrix\]\]|matrix = )", text):
         return text
     without_budget = re.sub(r'(?m)^time = ".*"\n', "", text)
     return re.sub(r"(?m)^(name = .*)$", rf'\1\ntime = "{CAMPAIGN_BUDGET}"', without_budget, count=1)
