@@ -36,9 +36,13 @@ sys.dont_write_bytecode = False
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # Otherwise numpy starts idle threads that spin in each process.
 gc.set_threshold(20_000)  # A full collection scans all modules and all collected tests, so it should be rare.
 
-# By default, Hypothesis fails a test whose examples take long, which only shows that the machine is busy.
-hypothesis.settings.register_profile("untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
-hypothesis.settings.load_profile("untimed")
+# Hypothesis draws the same examples in every run. Slow examples only show that the machine is busy.
+hypothesis.settings.register_profile(
+    "repeatable", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
+hypothesis.settings.load_profile("repeatable")
+# It would also parse all loaded modules for constants to draw, so examples would depend on the worker's earlier tests.
+pytest.MonkeyPatch().setattr("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

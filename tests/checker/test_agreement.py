@@ -145,7 +145,7 @@ def test_sampled_longer_histories_agree_with_brute_force(
         assert find_disagreements(model, operations) == [], operations
 
 
-@settings(max_examples=scaled_count(400), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=scaled_count(400), suppress_health_check=list(HealthCheck))
 @given(st.integers(0, 1 << 32), st.sampled_from([Register(), AppendList()]))
 def test_random_histories_agree_with_brute_force(seed: int, model: Model) -> None:
     """Each history has up to nine operations, with equal timestamps, repeated values, info ops and failed cas."""

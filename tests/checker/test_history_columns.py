@@ -49,9 +49,7 @@ OPERATIONS = st.builds(
 
 
 # The health check for slow data generation fails spuriously on a busy machine.
-SETTINGS = settings(
-    max_examples=scaled_count(100), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
-)
+SETTINGS = settings(max_examples=scaled_count(100), suppress_health_check=[HealthCheck.too_slow])
 
 
 @pytest.mark.thorough

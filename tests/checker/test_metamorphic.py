@@ -32,8 +32,6 @@ BUDGET = Budget(seconds=None, steps=5_000)
 """Lists with repeated elements are expensive to check. An unknown verdict never fails these tests."""
 HYPOTHESIS_SETTINGS = settings(
     max_examples=6,
-    deadline=None,
-    derandomize=True,
     suppress_health_check=list(HealthCheck),
     phases=[Phase.explicit, Phase.generate],  # Shrinking would take minutes, and a failure shows its seed anyway.
 )

@@ -96,7 +96,7 @@ def event_lists(draw: st.DrawFn) -> list[dict[str, Any]]:
 
 
 @pytest.mark.thorough
-@settings(max_examples=60, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(event_lists())
 def test_round_trip_through_lossless_formats_preserves_operations(events: list[dict[str, Any]]) -> None:
     """Covers every ordered pair of lossless formats."""

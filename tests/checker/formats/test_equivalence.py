@@ -106,7 +106,7 @@ def load_and_check(path: Path, model: str | None) -> Hashable:
     return operations, verdict.verdict, verdict.model, ignored
 
 
-@settings(max_examples=scaled_count(40), deadline=None, derandomize=True, database=None)
+@settings(max_examples=scaled_count(40))
 @given(history=histories(), guess_model=st.booleans())
 def test_tables_and_event_streams_with_the_same_content_get_the_same_verdict(
     tmp_path_factory: pytest.TempPathFactory, history: tuple[str, list[Call]], *, guess_model: bool

@@ -141,9 +141,7 @@ def compare_readers(text: str, name: str) -> bool:
     return True
 
 
-MANY_EXAMPLES = settings(
-    max_examples=scaled_count(300), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck)
-)
+MANY_EXAMPLES = settings(max_examples=scaled_count(300), suppress_health_check=list(HealthCheck))
 
 
 def edn_line(event: dict[str, Any]) -> str:
