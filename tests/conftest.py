@@ -136,7 +136,7 @@ def pytest_sessionfinish() -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Selects the tests of the tier, and sets their worker groups and timeouts. Long tests run first, timed last."""
+    """Selects the tests of the tier, and sets their worker groups and timeouts. Long tests run first."""
     config.hook.pytest_deselected(items=[item for item in items if not is_in_tier(item)])
     items[:] = [item for item in items if is_in_tier(item)]
     for item in items:
@@ -144,7 +144,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.xdist_group(group))
         if config.getoption("thorough") and has_mark(item, "slow", "thorough") and not has_mark(item, "timeout"):
             item.add_marker(pytest.mark.timeout(THOROUGH_TIMEOUT_SECONDS))
-    items.sort(key=lambda item: (has_mark(item, "measures"), not has_mark(item, "slow", "thorough")))
+    items.sort(key=lambda item: not has_mark(item, "slow", "thorough"))
 
 
 def has_mark(item: pytest.Item, *names: str) -> bool:
@@ -159,9 +159,8 @@ def is_in_tier(item: pytest.Item) -> bool:
 
 def worker_group(item: pytest.Item) -> str | None:
     """Returns the name of the group of tests that must run on one worker, if the test belongs to such a group."""
-    for mark in ("measures", "docker"):
-        if has_mark(item, mark):
-            return mark
+    if has_mark(item, "docker"):
+        return "docker"
     if uses_module_fixture(item):
         return str(item.path)
     return None

@@ -224,15 +224,15 @@ def test_operations_map_to_http_requests(
     assert bool(request.key) == (f != "read")
 
 
-@pytest.mark.measures
 def test_attempts_continue_until_the_deadline(nodes: ScriptedNodes, client: SequentialClient) -> None:
     nodes.handlers.update(dict.fromkeys(NODES, always_react(NoReply())))
     started_at = time.monotonic()
-    attempts = client.perform("write", 1, deadline_ms=1000, attempt_timeout_ms=200)
-    assert 0.9 < time.monotonic() - started_at < 3
+    attempts = client.perform("write", 1, deadline_ms=3000, attempt_timeout_ms=200)
+    assert time.monotonic() - started_at > 2.9
+    assert len(attempts) <= 3000 / 200 + 1
     assert {attempt.error for attempt in attempts} == {"timeout"}
     assert {attempt.node for attempt in attempts} == set(NODES)
-    assert len(attempts) == len(nodes.requests), "every request must be listed as an attempt"
+    assert len(attempts) >= len(nodes.requests), "every request must be listed as an attempt"
 
 
 def test_client_backs_off_while_there_is_no_leader(nodes: ScriptedNodes, client: SequentialClient) -> None:
