@@ -23,9 +23,11 @@ from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from tests.support.sampling import THOROUGH
 
 SLOW_TEST_SECONDS = 5
+LONG_MARKS = {"slow", "thorough", "extra"}
 # A timeout only ends a test that hangs. Long tests of the thorough suite can take over ten minutes on shared cores.
 THOROUGH_TIMEOUT_SECONDS = 3600
 MAX_WORKERS = 8  # each worker holds the compiled checker in memory
+EXTRAS = ("mariadb", "ovsdb", "patroni", "rabbitmq", "zookeeper", "embedded", "devcontainer", "repetitions")
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
 collect_ignore = ["guests"]  # `python -m tests.guests` runs these on other kernels.
@@ -54,8 +56,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--prove",
         dest="thorough",
         action="store_true",
-        help="run everything: all seeds, all stores, long commands (hours)",
+        help="also run more seeds, more real clusters, and the manual's commands",
     )
+    parser.addoption("--extra", choices=[*EXTRAS, "all"], help="run only these tests, which are in no tier")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -64,11 +67,11 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
-    if config.getoption("quick") and config.getoption("thorough"):
-        raise pytest.UsageError("choose either --quick or --thorough")
+    if sum(bool(config.getoption(name)) for name in ("quick", "thorough", "extra")) > 1:
+        raise pytest.UsageError("choose one of --quick, --thorough and --extra")
     if config.getoption("quick") and config.args_source is pytest.Config.ArgsSource.TESTPATHS:
         config.args = [str(config.rootpath / path) for path in config.getini("quick_testpaths")]
-    if config.getoption("thorough"):
+    if config.getoption("thorough") or config.getoption("extra"):
         os.environ[THOROUGH] = "yes"
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(UnmarkedSlowTests())
@@ -81,7 +84,7 @@ class UnmarkedSlowTests:
         self.seconds_by_test: dict[str, float] = {}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        is_marked = not {"slow", "thorough"}.isdisjoint(report.keywords)
+        is_marked = not LONG_MARKS.isdisjoint(report.keywords)
         if report.when == "call" and report.duration > SLOW_TEST_SECONDS and not is_marked:
             self.seconds_by_test[report.nodeid] = report.duration
 
@@ -142,9 +145,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if group := worker_group(item):
             item.add_marker(pytest.mark.xdist_group(group))
-        if config.getoption("thorough") and has_mark(item, "slow", "thorough") and not has_mark(item, "timeout"):
+        if THOROUGH in os.environ and has_mark(item, *LONG_MARKS) and not has_mark(item, "timeout"):
             item.add_marker(pytest.mark.timeout(THOROUGH_TIMEOUT_SECONDS))
-    items.sort(key=lambda item: not has_mark(item, "slow", "thorough"))
+    items.sort(key=lambda item: not has_mark(item, *LONG_MARKS))
 
 
 def has_mark(item: pytest.Item, *names: str) -> bool:
@@ -152,6 +155,10 @@ def has_mark(item: pytest.Item, *names: str) -> bool:
 
 
 def is_in_tier(item: pytest.Item) -> bool:
+    if extra := item.get_closest_marker("extra"):
+        return item.config.getoption("extra") in {"all", *extra.args}
+    if item.config.getoption("extra"):
+        return False
     if item.config.getoption("quick"):
         return not has_mark(item, "thorough", "slow", "docker", "browser")
     return item.config.getoption("thorough") or not has_mark(item, "thorough")

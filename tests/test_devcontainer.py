@@ -23,7 +23,7 @@ from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from tests.harness.faults.test_fault_types_on_real_nodes import CONCURRENT_GROUPS
 from tests.support.source_tree import ROOT
 
-pytestmark = [pytest.mark.thorough, pytest.mark.docker]
+pytestmark = [pytest.mark.extra("devcontainer"), pytest.mark.docker]
 
 BASE_IMAGE = "splitbrain-debian:trixie"
 # A package mirror may need one of the certificates that this machine's administrator has added.

@@ -26,7 +26,7 @@ from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import sample_for_tier, scaled_count, seeds, tiered_params
+from tests.support.sampling import REPETITION, sample_for_tier, scaled_count, seeds, tiered_params
 
 REGISTER_SHAPES: list[simulate.Shape] = [
     ("read", None, None),
@@ -129,10 +129,10 @@ def test_all_small_histories_agree_with_brute_force(model: Model, shapes: list[s
     "model,shapes,count,one_in",
     [
         (Register(), REGISTER_SHAPES, 3, 1),
-        (Register(), REGISTER_SHAPES, 4, 31),
-        (AppendList(), LIST_SHAPES, 4, 31),
+        pytest.param(Register(), REGISTER_SHAPES, 4, 31, marks=REPETITION),
+        pytest.param(AppendList(), LIST_SHAPES, 4, 31, marks=REPETITION),
         (KeyValueStrings(), STRING_SHAPES, 3, 3),
-        (Mutex(), LOCK_SHAPES, 5, 1),
+        pytest.param(Mutex(), LOCK_SHAPES, 5, 1, marks=REPETITION),
     ],
 )
 def test_sampled_longer_histories_agree_with_brute_force(

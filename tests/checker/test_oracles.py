@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.support.checker.fuzz_oracles import DAMAGE_RATES, compare_with_oracle
-from tests.support.sampling import tiered_params
+from tests.support.sampling import REPETITION, tiered_params
 
 
-@pytest.mark.parametrize("count", tiered_params([150, 20_000], gate=[150]))
+@pytest.mark.parametrize("count", [*tiered_params([150, 2_000], gate=[150]), pytest.param(20_000, marks=REPETITION)])
 @pytest.mark.parametrize("name", DAMAGE_RATES)
 def test_checker_agrees_with_oracle(name: str, count: int) -> None:
     verdicts, disagreements = compare_with_oracle(name, range(count))

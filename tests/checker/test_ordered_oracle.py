@@ -8,6 +8,7 @@ from splitbrain.checker import Budget, History, check
 from splitbrain.checker.ordered.model import Ordered
 from tests.support.checker import ordered_oracle
 from tests.support.checker.small_ordered_histories import SmallHistory
+from tests.support.sampling import REPETITION
 
 BATCH_SIZE = 10_000
 
@@ -41,7 +42,7 @@ def compare_with_oracle(seed):
     [
         range(500),
         *(
-            pytest.param(range(start, start + BATCH_SIZE), marks=pytest.mark.thorough)
+            pytest.param(range(start, start + BATCH_SIZE), marks=REPETITION if start else pytest.mark.thorough)
             for start in range(0, 100_000, BATCH_SIZE)
         ),
     ],

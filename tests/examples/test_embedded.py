@@ -36,8 +36,8 @@ def test_temporary_files_go_beside_the_data_folder(tmp_path: Path, monkeypatch: 
     assert "TMPDIR" not in store.environment(node)
 
 
+@pytest.mark.extra("embedded")
 @pytest.mark.slow
-@pytest.mark.thorough
 @pytest.mark.parametrize("adapter", sorted(FOLDER.glob("*_store.py")), ids=lambda path: path.stem)
 def test_store_keeps_its_data_through_restarts(adapter: Path, tmp_path: Path) -> None:
     if "RustStore" in adapter.read_text() and not shutil.which("cargo"):

@@ -19,7 +19,7 @@ from splitbrain.raftnode.replica import LEADER, Core
 from tests.support.raftnode import memory_cluster
 from tests.support.raftnode.buggy_builds import replaced_functions
 from tests.support.raftnode.random_schedule import run_seed
-from tests.support.sampling import scaled_count, seeds, tiered_params
+from tests.support.sampling import REPETITION, scaled_count, seeds, tiered_params
 
 SEEDS = 400
 PARTS = 4
@@ -67,7 +67,7 @@ def test_shortcuts_in_step_skip_no_pending_work(part: int, monkeypatch: pytest.M
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=REPETITION) for part in range(1, PARTS))])
 def test_every_property_holds_in_long_schedules(part: int) -> None:
     for seed in seeds(10_000, 10_400)[part::PARTS]:
         run_seed(seed, actions=3_000)

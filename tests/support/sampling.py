@@ -15,6 +15,8 @@ GATE_SHARE = 0.2
 """The share of the seeds that the gate runs. If another seed fails in the thorough suite, give it its own test."""
 THOROUGH = "SPLITBRAIN_THOROUGH"
 """`--thorough` sets this environment variable before test modules are imported. Subprocesses of tests inherit it."""
+REPETITION = pytest.mark.extra("repetitions")
+"""Marks further seeds or cases of a test, for which the thorough suite has no time."""
 
 
 def scaled_count(count: int) -> int:

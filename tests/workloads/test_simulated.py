@@ -12,7 +12,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.workloads.catalog import WORKLOADS
-from tests.support.sampling import seeds, tiered_params
+from tests.support.sampling import REPETITION, seeds, tiered_params
 
 # Eventually consistent workloads are left out because their exact check can take long.
 SUPPORTED_WORKLOADS = [
@@ -76,8 +76,9 @@ def test_node_that_takes_a_snapshot_after_the_others_lost_their_disks_has_kept_i
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("workload", SUPPORTED_WORKLOADS)
-def test_correct_build_passes_under_chaos_with_many_seeds(workload: str) -> None:
-    for seed in seeds(100):
+@pytest.mark.parametrize("seed_count", [10, pytest.param(100, marks=REPETITION)])
+def test_correct_build_passes_under_chaos_with_many_seeds(workload: str, seed_count: int) -> None:
+    for seed in range(seed_count):
         assert_passes(workload, seed)
 
 

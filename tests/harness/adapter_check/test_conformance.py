@@ -21,7 +21,7 @@ from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
 from tests.support.harness.installed_stores import skip_unless_installed
-from tests.support.sampling import tiered_params
+from tests.support.sampling import REPETITION, tiered_params
 
 ADAPTERS = Path(__file__).parents[1] / "adapters" / "wrong"
 
@@ -137,7 +137,9 @@ def test_a_wrong_adapter_is_caught_by_the_step_for_its_mistake(name: str) -> Non
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", list(ALL_MISTAKES))
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=REPETITION if name in DEFINITE_MISTAKES else ()) for name in ALL_MISTAKES]
+)
 def test_a_wrong_adapter_is_caught_by_the_whole_check(name: str) -> None:
     if "Etcd" in name:
         skip_unless_installed("etcd")
@@ -304,14 +306,14 @@ def test_clients_that_all_contact_one_node_get_a_note() -> None:
     [
         "splitbrain",
         "etcd",
-        "mariadb",
+        pytest.param("mariadb", marks=pytest.mark.extra("mariadb")),
         "nats-kv",
         "nats-stream",
-        "ovsdb",
-        "patroni",
-        "rabbitmq",
+        pytest.param("ovsdb", marks=pytest.mark.extra("ovsdb")),
+        pytest.param("patroni", marks=pytest.mark.extra("patroni")),
+        pytest.param("rabbitmq", marks=pytest.mark.extra("rabbitmq")),
         "redis",
-        "zookeeper-sync",
+        pytest.param("zookeeper-sync", marks=pytest.mark.extra("zookeeper")),
     ],
 )
 def test_shipped_adapters_pass(name: str) -> None:

@@ -33,7 +33,7 @@ class Desyncing(MariaDB):
 """
 
 
-@pytest.mark.thorough
+@pytest.mark.extra("mariadb")
 def test_a_node_that_is_not_synced_is_not_ready(tmp_path: Path) -> None:
     skip_unless_installed("mariadb")
     adapter_file = tmp_path / "desyncing.py"

@@ -67,8 +67,8 @@ class Checkpointing(Patroni):
 """
 
 
+@pytest.mark.extra("patroni")
 @pytest.mark.slow
-@pytest.mark.thorough
 def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_path: Path) -> None:
     skip_unless_installed("patroni")
     adapter_file = tmp_path / "greedy.py"
@@ -78,8 +78,8 @@ def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_
         assert cluster.invoke("read", "x", seconds=60) == 1
 
 
+@pytest.mark.extra("patroni")
 @pytest.mark.slow
-@pytest.mark.thorough
 def test_subclass_for_an_earlier_release_still_connects_as_the_superuser(tmp_path: Path) -> None:
     skip_unless_installed("patroni")
     adapter_file = tmp_path / "checkpointing.py"

@@ -30,7 +30,9 @@ from tests.support.harness.local_clusters import NODES, ClusterObserver, eventua
 STORES = (
     "etcd",
     pytest.param("redis", marks=pytest.mark.thorough),
-    *(pytest.param(name, marks=pytest.mark.thorough) for name in ("zookeeper-sync", "pysyncobj-logged", "mariadb")),
+    pytest.param("pysyncobj-logged", marks=pytest.mark.thorough),
+    pytest.param("zookeeper-sync", marks=pytest.mark.extra("zookeeper")),
+    pytest.param("mariadb", marks=pytest.mark.extra("mariadb")),
 )
 TIMEOUT_SECONDS = 30.0
 # With this option, a node waits for the writes that others have acknowledged before each read, update and insert.
@@ -129,8 +131,8 @@ class Forgetful(MariaDB):
 """
 
 
+@pytest.mark.extra("mariadb")
 @pytest.mark.slow
-@pytest.mark.thorough
 def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: RunCli, tmp_path: Path) -> None:
     prepare_or_skip("mariadb")
     (tmp_path / "forgetful.py").write_text(FORGETFUL_MARIADB)

@@ -10,6 +10,7 @@ from splitbrain.harness.nodes.crash_kinds import classify_crash
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
 from tests.support.harness import dying_store
 from tests.support.harness.scripted_run import NIL, PANIC, ScriptedRun
+from tests.support.sampling import REPETITION
 from tests.support.source_tree import ROOT
 
 TARGET, BYSTANDER = "n1", "n2"
@@ -62,8 +63,9 @@ def test_table(run, fault, death, node, expected):
 
 def list_real_cells():
     """The store has no members, `memory` kills its target first, and the other rows excuse nothing."""
+    marks = {TARGET: pytest.mark.thorough, BYSTANDER: REPETITION}
     return [
-        pytest.param(*cell, marks=[] if cell[:3] == ("disk", "memory error", TARGET) else [pytest.mark.thorough])
+        pytest.param(*cell, marks=[] if cell[:3] == ("disk", "memory error", TARGET) else marks[cell[2]])
         for cell in list_cells()
         if cell[0] in {"clock", "disk", "rot"}
     ]

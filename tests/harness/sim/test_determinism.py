@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.sampling import scaled_count
+from tests.support.sampling import REPETITION, scaled_count
 from tests.support.source_tree import ROOT
 
 # With "backwards", the script runs the seeds in reverse order and with coverage probes, so that each run has a
@@ -67,6 +67,6 @@ def test_same_seeds_have_the_same_traces_in_two_processes(seed_count: int) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.thorough
+@REPETITION
 def test_many_seeds_have_the_same_traces_under_four_python_hash_seeds() -> None:
     assert_processes_agree(scaled_count(200), ("0", "1", "31415", "4294967295"))
