@@ -12,7 +12,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.workloads.catalog import WORKLOADS
-from tests.support.sampling import REPETITION, seeds, tiered_params
+from tests.support.sampling import REPETITION, tiered_params
 
 # Eventually consistent workloads are left out because their exact check can take long.
 SUPPORTED_WORKLOADS = [
