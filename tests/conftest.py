@@ -28,6 +28,11 @@ LONG_MARKS = {"slow", "thorough", "extra"}
 THOROUGH_TIMEOUT_SECONDS = 3600
 MAX_WORKERS = 8  # each worker holds the compiled checker in memory
 EXTRAS = ("mariadb", "ovsdb", "patroni", "rabbitmq", "zookeeper", "embedded", "devcontainer", "repetitions")
+# A test gets the mark `integration` if its module imports one of these, or if it uses such a fixture.
+INTEGRATION_NAMES = (
+    *("subprocess", "socket", "LoopbackCluster", "ClusterObserver", "open_cluster_in", "check_adapter"),
+    *("splitbrain", "run_command_line", "run_plan", "run_scenario", "make_run", "generate_scenario", "FakeCluster"),
+)
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
 collect_ignore = ["guests"]  # `python -m tests.guests` runs these on other kernels.
@@ -49,8 +54,7 @@ pytest.MonkeyPatch().setattr("hypothesis.internal.conjecture.providers.is_local_
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="update the files with expected output; then read the diff")
-    parser.addoption("--quick", action="store_true", help="run only the quick tier (about a minute)")
-    parser.addini("quick_testpaths", "the folders and files of the quick tier", type="args")
+    parser.addoption("--quick", action="store_true", help="run only the unit tests")
     parser.addoption(
         "--thorough",
         "--prove",
@@ -69,8 +73,6 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
     if sum(bool(config.getoption(name)) for name in ("quick", "thorough", "extra")) > 1:
         raise pytest.UsageError("choose one of --quick, --thorough and --extra")
-    if config.getoption("quick") and config.args_source is pytest.Config.ArgsSource.TESTPATHS:
-        config.args = [str(config.rootpath / path) for path in config.getini("quick_testpaths")]
     if config.getoption("thorough") or config.getoption("extra"):
         os.environ[THOROUGH] = "yes"
     if not hasattr(config, "workerinput"):
@@ -138,6 +140,11 @@ def pytest_sessionfinish() -> None:
     gc.freeze()
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if any(name in vars(item.module) or name in item.fixturenames for name in INTEGRATION_NAMES):
+        item.add_marker(pytest.mark.integration)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Selects the tests of the tier, and sets their worker groups and timeouts. Long tests run first."""
     config.hook.pytest_deselected(items=[item for item in items if not is_in_tier(item)])
@@ -160,7 +167,7 @@ def is_in_tier(item: pytest.Item) -> bool:
     if item.config.getoption("extra"):
         return False
     if item.config.getoption("quick"):
-        return not has_mark(item, "thorough", "slow", "docker", "browser")
+        return not has_mark(item, "integration", "thorough", "slow", "docker", "browser")
     return item.config.getoption("thorough") or not has_mark(item, "thorough")
 
 

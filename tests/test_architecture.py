@@ -26,7 +26,8 @@ from tests.support.source_tree import (
     repository_files,
 )
 
-pytestmark = pytest.mark.xdist_group("source tree")  # One worker parses the source once for all these tests.
+# One worker parses the source once for all these tests.
+pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("source tree")]
 
 # For each package, this lists the modules that it may import from the other packages. "" stands for `__init__.py`.
 ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {

@@ -7,6 +7,8 @@ import pytest
 from splitbrain.harness.reports.run_report import render_report, write_counterexample
 from tests.support.harness import corpus
 
+pytestmark = pytest.mark.integration
+
 
 @pytest.mark.parametrize("name", corpus.list_names())
 def test_recorded_run_keeps_its_verdict(tmp_path, name):
