@@ -41,7 +41,7 @@ collect_ignore = ["guests"]  # `python -m tests.guests` runs these on other kern
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # Otherwise numpy starts idle threads that spin in each process.
-gc.set_threshold(20_000)  # A full collection scans all modules and all collected tests, so it should be rare.
+gc.set_threshold(20_000)  # Histories are many small objects without cycles.
 
 # Hypothesis draws the same examples in every run. Slow examples only show that the machine is busy.
 hypothesis.settings.register_profile(
@@ -134,6 +134,17 @@ def pytest_make_collect_report(
         return (yield)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keeps the cycle collector from scanning the modules and the collected tests, which live until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_sessionfinish() -> None:
     """Collects garbage once, which reports unclosed files. pytest and Python would scan the rest many more times."""
     gc.collect()
@@ -177,6 +188,8 @@ def worker_group(item: pytest.Item) -> str | None:
         return "docker"
     if uses_module_fixture(item):
         return str(item.path)
+    if not has_mark(item, "xdist_group", *LONG_MARKS):
+        return str(item.path)  # The short tests of a file share lazy imports, compiled kernels and caches.
     return None
 
 
