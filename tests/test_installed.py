@@ -236,6 +236,7 @@ WithRolesAndOwnOperations()
 UNTYPED_WRONG_CAS = "\n    def cas(self, node, key, value):  # rejected\n        return True\n"
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_mypy_accepts_the_starter_adapter_and_rejects_wrong_signatures(installed_python: Path, tmp_path: Path) -> None:
     pytest.importorskip("mypy")

@@ -78,7 +78,12 @@ def test_real_cluster_on_macos_explains_the_container(way: str, command: str, tm
     "arguments, status, output",
     [
         (["check", str(ROOT / "results" / "sample")], 1, "a stale read"),
-        (["run", "--cluster", "sim", "--seed", "1", "--nodes", "3", "--time", "10", "--rate", "40"], 0, "report.html"),
+        pytest.param(
+            ["run", "--cluster", "sim", "--seed", "1", "--nodes", "3", "--time", "10", "--rate", "40"],
+            0,
+            "report.html",
+            marks=pytest.mark.thorough,
+        ),
         (["new", "system", "my_store"], 0, "my_store.py"),
     ],
     ids=["check", "simulator", "new"],

@@ -35,6 +35,7 @@ def test_site_builds_with_every_command_and_public_name(site: Path) -> None:
     assert names.difference(*map(read_anchors, site.glob("python/*.html"))) == set()
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.browser
 def test_search_works_from_disk_without_other_hosts(site: Path) -> None:

@@ -238,6 +238,7 @@ def test_operations_in_the_message_exist_and_are_described_correctly(model: Mode
         assert mention_count > 20
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_claimed_overwrite_holds_in_every_linearization() -> None:
     """If the message says that one value overwrote another, every linearization of the prefix must agree."""

@@ -122,6 +122,7 @@ def test_ambiguous(cluster):
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_mark_takes_settings_and_a_workload_file_next_to_the_test(tmp_path: Path) -> None:
     folder = tmp_path / "tests"

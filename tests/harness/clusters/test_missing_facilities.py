@@ -47,6 +47,7 @@ def test_faults_take_effect_without_nftables_for_bridges(tmp_path, cluster, faul
     assert {step["family"] for step in steps if step["phase"] == "bitten"} >= set(faults.split(","))
 
 
+@pytest.mark.thorough
 def test_doctor_names_the_remedy_for_each_lost_fault():
     result = call_splitbrain("doctor", missing_families="bridge netdev", has_listener=True)
     lost = {each["what"]: each["says"] for each in result["findings"] if not each["works"]}

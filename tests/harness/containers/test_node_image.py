@@ -186,6 +186,7 @@ def test_image_is_built_once_and_then_reused(tmp_path: Path, engine: Any) -> Non
         engine.images.remove(tag)
 
 
+@pytest.mark.thorough
 @pytest.mark.docker
 @pytest.mark.slow
 def test_node_that_cannot_be_imported_fails_the_build_with_its_output(tmp_path: Path, engine: Any) -> None:

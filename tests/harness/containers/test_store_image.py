@@ -138,6 +138,7 @@ def test_package_image_is_built_once_and_can_be_the_base_of_a_dockerfile(engine:
     engine.images.remove(built_image.id, force=True)
 
 
+@pytest.mark.thorough
 @pytest.mark.docker
 def test_dockerfile_may_need_buildkit(tmp_path):
     (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY --chmod=755 Dockerfile /\n")

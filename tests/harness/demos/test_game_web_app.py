@@ -86,6 +86,7 @@ def test_invalid_action_is_rejected_and_the_game_continues() -> None:
         assert client.post("/do", json={"do": "next"}).status_code == 400
 
 
+@pytest.mark.thorough
 @pytest.mark.browser
 @pytest.mark.slow
 def test_the_game_starts_although_its_first_request_is_aborted(browser: Browser) -> None:

@@ -502,10 +502,10 @@ def test_event_logs_of_correct_nodes_have_no_findings_under_chaos() -> None:
         ("vote-twice", "one-vote-a-term"),
         pytest.param("vote-not-persisted", "promise-kept", marks=pytest.mark.thorough),
         pytest.param("term-not-persisted", "promise-kept", marks=pytest.mark.thorough),
-        ("commits-older-term", "commit-on-quorum"),
+        pytest.param("commits-older-term", "commit-on-quorum", marks=pytest.mark.thorough),
         pytest.param("leader-counts-itself-twice", "commit-on-quorum", marks=pytest.mark.thorough),
         pytest.param("truncates-on-reorder", "state-machine-safety", marks=pytest.mark.thorough),
-        ("compacts-before-durable", "snapshot-durable"),
+        pytest.param("compacts-before-durable", "snapshot-durable", marks=pytest.mark.thorough),
     ],
 )
 def test_event_logs_expose_bugs_in_runs_with_a_linearizable_history(bug: str, rule: str) -> None:

@@ -298,6 +298,7 @@ class Client {{
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("java") is None, reason="Java is not installed")
 def test_connections_from_the_ipv6_sockets_of_java_are_redirected(proxy: ProxyFixture) -> None:
