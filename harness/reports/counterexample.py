@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import rules
+from splitbrain.checker.explain.text_formatting import format_value
 from splitbrain.checker.verdict import SUPPORTING
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
@@ -281,8 +282,18 @@ def _summarize_retries(operation: RecordedOperation) -> str:
     return "asked " + ", ".join(f"{node}: {result}" for node, result in list_attempt_results(operation))
 
 
+def _saw_possible_state(verdict: dict[str, Any]) -> bool:
+    """The verdicts of 1.1 do not say it, so their texts are compared."""
+    match verdict:
+        case {"saw_possible_state": bool(saw)}:
+            return saw
+        case {"first_impossible": {"f": "cas", "type": "ok", "value": [expected, _]}, "possible_states": possible}:
+            return format_value(expected) in possible
+    return False
+
+
 def _format_possible_states(verdict: dict[str, Any]) -> str:
-    if verdict.get("saw_possible_state"):
+    if _saw_possible_state(verdict):
         return ""
     names = [_abbreviate_state(str(state)) for state in verdict.get("possible_states") or []]
     if len(names) > MAX_LISTED_STATES:

@@ -163,3 +163,12 @@ def test_states_are_not_held_against_a_cas_that_one_of_them_allows(
         folder / "checks" / "register.json", **{name: verdict[name] for name in verdict if "possible" in name}
     )
     assert bool(build_counterexample_table_rows(read_run(folder))[-1].states) == has_states
+
+
+@pytest.mark.parametrize("expected_value, states", [(51, ""), (50, "51 or 57")])
+def test_states_are_not_held_against_such_a_cas_in_an_earlier_verdict(violation_run, expected_value, states):
+    run = read_run(violation_run)
+    run.invalid_verdict.pop("saw_possible_state", None)
+    run.invalid_verdict["first_impossible"] |= {"f": "cas", "value": [expected_value, 58]}
+    run.invalid_verdict["possible_states"] = ["51", "57"]
+    assert build_counterexample_table_rows(run)[-1].states == states
