@@ -27,9 +27,13 @@ def main() -> None:
     options = parser.parse_args()
     print(format_heading("Rediscoveries"))
     print("| command | as documented | rate, with its 95 % interval | errors or other output |\n|---|---|---|---|")
+    has_errors = False
     for page in PAGES:
         for command, statuses in measure_page(page, options.store, options.tries).items():
             print(format_row(command, statuses), flush=True)
+            has_errors |= Status.WRONG in statuses
+    if has_errors:
+        sys.exit("some commands failed in a way that bad luck does not explain; see their output above")
 
 
 def measure_page(page: str, store: str, tries: int) -> dict[str, list[Status]]:

@@ -106,12 +106,13 @@ def test_miss_excuses_only_what_depends_on_it(tmp_path: Path, monkeypatch: pytes
         "echo splitbrain run >>tries # exit 1": Status.MISSED,
         "false show latest-violation": Status.MISSED,
         "echo splitbrain run; exit 2 # exit 1": Status.WRONG,
-        "echo splitbrain run; exit 1 # exit 1": Status.MISSED,
+        "echo splitbrain run; exit 1 # exit 1": Status.WRONG,
+        "echo splitbrain run has another violation here; exit 1 # exit 1": Status.MISSED,
         "echo splitbrain check # exit 1": Status.WRONG,
         "echo pass": Status.WRONG,
-        "echo violation": Status.AS_DOCUMENTED,
+        "echo violation X": Status.AS_DOCUMENTED,
     }
-    page = "".join(f"```sh\n{command}\n```\n```text\nviolation\n```\n" for command in ["left out", *statuses])
+    page = "".join(f"```sh\n{command}\n```\n```text\nviolation X\n```\n" for command in ["left out", *statuses])
     runner = PageRunner(tmp_path, max_tries=2)
     runner.follow_page(page, lambda command: command.text != "left out")
     assert [result.status for result in runner.results] == list(statuses.values())

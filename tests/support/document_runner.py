@@ -111,7 +111,8 @@ class PageRunner:
         missing_lines = [line for line in expected.lines if not is_line_in_output(line, self.output)]
         if missing_lines and results == printers:
             # A chancy command may find another violation than the one that the page shows.
-            is_excused = any(result.command.is_chancy or self._may_lack_input(result.command) for result in results)
+            has_other_violation = "violation" in self.output and any(result.command.is_chancy for result in results)
+            is_excused = has_other_violation or any(self._may_lack_input(result.command) for result in results)
             results[-1].status = Status.MISSED if is_excused else Status.WRONG
             results[-1].details = f"not printed: {missing_lines}\nbut:\n{self.output[-2500:]}"
 

@@ -95,7 +95,7 @@ def test_chaos_finds_a_leader_that_is_stale_until_its_first_commit(splitbrain, t
     (tmp_path / "store.py").write_text(ADAPTER)
     excluded = [f"-{name}" for name, each in FAULT_TYPES.items() if each.schedule_policy and name != "kill"]
     options = f"--system store.py --set bug={bug} --nodes 3 --rate 80 --time 15 --seed 1"
+    if status == 1:
+        options += " --seeds 8 --skip-experiments"  # So many misses in a row are no bad luck.
     result = splitbrain("run", *options.split(), "--faults", ",".join(["chaos", *excluded]), cwd=tmp_path)
-    if status == 1 and result.returncode in {0, 3}:
-        pytest.xfail("no read reached a new leader before its first commit")
     assert result.returncode == status, result.stdout + result.stderr

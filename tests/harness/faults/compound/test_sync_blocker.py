@@ -247,7 +247,8 @@ def test_failed_syncs_last_until_power_cut_and_do_not_excuse_crash_in_recovery()
 def test_double_vote_exposes_unsynced_vote_and_passes_correct_store(build, outcome, tmp_path, monkeypatch):
     monkeypatch.undo()
     plan = Plan(build=build, nodes=3, faults=("compound:double-vote",), seconds=40.0, rate=100.0, out=str(tmp_path))
-    result = run_plan(plan, SilentProgress())
-    if outcome == Outcome.VIOLATION and result.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}:
-        pytest.xfail("the run missed the race between the two candidates")
+    for _ in range(8):  # So many misses in a row are no bad luck.
+        result = run_plan(plan, SilentProgress())
+        if result.outcome in {outcome, Outcome.VIOLATION, Outcome.INFRASTRUCTURE}:
+            break
     assert result.outcome == outcome, result.reasons
