@@ -1,6 +1,6 @@
 """Measures the time from `git clone` to the first verdict with an empty package cache, for HEAD and a release.
 
-Each revision runs the first command of its own README, and HEAD also runs `./splitbrain run` without options. The
+Each revision runs the planted bug of its own README, and HEAD also runs `./splitbrain run` without options. The
 clones and the caches are removed at the end.
 """
 
