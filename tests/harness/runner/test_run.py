@@ -43,6 +43,7 @@ from tests.support.harness.sample_run_folder import write_run_folder
 from tests.support.sampling import tiered_params
 
 MakeRun = Callable[..., RunResult]
+LOW_RATE = 10.0  # Examining many wrong reads takes long.
 READS = {"read", "elements"}
 TIMED_PHASES = ("triggered", "installed", "healed")
 
@@ -392,7 +393,7 @@ def test_any_garbage_read_result_is_a_violation(make_run: MakeRun, garbage: obje
     cluster.respond = lambda request, state: (
         respond_with(request, garbage) if request.f in READS else correct_response(request, state)
     )
-    assert make_run(cluster, rate=30.0, recovery_seconds=1.0).outcome == "violation"
+    assert make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0).outcome == "violation"
 
 
 def test_responses_without_values_do_not_end_the_run(make_run: MakeRun) -> None:
@@ -423,7 +424,7 @@ def test_checker_crash_does_not_hide_a_violation_in_another_workload(
     assert result.reasons[0].startswith("register could not be checked: internal error: ZeroDivision")
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
-    result = make_run(cluster, recovery_seconds=1.0)
+    result = make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0)
     assert result.outcome == "violation"
     assert (result.findings[0].check, result.findings[0].subject) == ("history", "append")
 
@@ -438,7 +439,7 @@ def test_internal_error_during_the_run_does_not_hide_a_violation(make_run: MakeR
     assert make_run(CrashingCluster()).outcome == "infrastructure"
     cluster = CrashingCluster()
     cluster.respond = lose_all_updates
-    assert make_run(cluster).outcome == "violation"
+    assert make_run(cluster, rate=LOW_RATE).outcome == "violation"
 
 
 def test_history_with_a_torn_last_line_is_checked(make_run: MakeRun, tmp_path: Path) -> None:
@@ -472,7 +473,7 @@ def test_two_leaders_in_one_term_are_reported_after_the_history_violations(make_
     shutil.rmtree(result.run)
     cluster = TwoLeaderCluster()
     cluster.respond = lose_all_updates
-    findings = make_run(cluster, recovery_seconds=1.0).findings
+    findings = make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0).findings
     assert list(dict.fromkeys(finding.check for finding in findings)) == ["history", "invariant"]
 
 
@@ -590,7 +591,7 @@ def test_interrupt_does_not_hide_a_violation(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.interrupt_at_ns = 4 * SECOND
     cluster.respond = lose_all_updates
-    assert make_run(cluster).outcome == "violation"
+    assert make_run(cluster, rate=LOW_RATE).outcome == "violation"
 
 
 @pytest.mark.parametrize("where", ["close", "check", "write_csv_and_parquet_tables"])
@@ -624,7 +625,7 @@ def test_interrupt_during_the_report_does_not_hide_a_violation(
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
     monkeypatch.setattr(result_files, "write_csv_and_parquet_tables", raise_interrupt)
-    assert make_run(cluster, recovery_seconds=1.0, with_report=True).outcome == "violation"
+    assert make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0, with_report=True).outcome == "violation"
 
 
 def test_failure_to_close_the_cluster_is_reported_and_the_history_is_analyzed(make_run: MakeRun) -> None:
@@ -662,7 +663,7 @@ def test_nearly_full_disk_excuses_a_crash_but_no_wrong_result(
     cluster.respond = lose_all_updates if loses_updates else cluster.respond
     usage = shutil.disk_usage(".")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=2**25) if cluster.now() > SECOND else usage)
-    result = make_run(cluster, rate=10.0, recovery_seconds=1.0)
+    result = make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert any("nearly full" in reason for reason in result.reasons)
 
@@ -812,7 +813,9 @@ def test_stop_at_violation_ends_the_run_and_the_full_check_decides(
 
     cluster = FakeCluster()
     cluster.respond = lose_all_updates if loses_updates else cluster.respond
-    result = make_run(cluster, stop_at_violation=True, faults=("partition",), seconds=60.0, recovery_seconds=1.0)
+    result = make_run(
+        cluster, rate=LOW_RATE, stop_at_violation=True, faults=("partition",), seconds=60.0, recovery_seconds=1.0
+    )
     assert result.outcome == outcome
     assert "stopped before the end, at the first violation" in result.reasons
     retracted = "the live check stopped the run, but the check of the whole history found no violation"
@@ -840,7 +843,7 @@ def test_outcome_is_returned_even_if_it_cannot_be_written(
     monkeypatch.setattr(RunFolder, "write_json", write_to_full_disk)
     cluster = FakeCluster()
     cluster.respond = lose_all_updates if loses_updates else cluster.respond
-    result = make_run(cluster, recovery_seconds=1.0)
+    result = make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert bool(result.explanation) == loses_updates
     assert any("could not be written: [Errno 28] No space left on device" in reason for reason in result.reasons)
