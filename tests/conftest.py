@@ -33,6 +33,8 @@ INTEGRATION_NAMES = (
     *("subprocess", "socket", "LoopbackCluster", "ClusterObserver", "open_cluster_in", "check_adapter"),
     *("splitbrain", "run_command_line", "run_plan", "run_scenario", "make_run", "generate_scenario", "FakeCluster"),
 )
+# A test gets the mark `randomized` if it calls one of these.
+RANDOMIZED_NAMES = {"seeds", "scaled_count", "sample_for_tier", "Random"}
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
 collect_ignore = ["guests"]  # `python -m tests.guests` runs these on other kernels.
@@ -154,6 +156,8 @@ def pytest_sessionfinish() -> None:
 def pytest_itemcollected(item: pytest.Function) -> None:
     if any(name in vars(item.module) or name in item.fixturenames for name in INTEGRATION_NAMES):
         item.add_marker(pytest.mark.integration)
+    if hypothesis.is_hypothesis_test(item.function) or RANDOMIZED_NAMES.intersection(item.function.__code__.co_names):
+        item.add_marker(pytest.mark.randomized)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -178,7 +182,7 @@ def is_in_tier(item: pytest.Item) -> bool:
     if item.config.getoption("extra"):
         return False
     if item.config.getoption("quick"):
-        return not has_mark(item, "integration", "thorough", "slow", "docker", "browser")
+        return not has_mark(item, "integration", "randomized", "thorough", "slow", "docker", "browser")
     return item.config.getoption("thorough") or not has_mark(item, "thorough")
 
 

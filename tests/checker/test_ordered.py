@@ -23,6 +23,7 @@ def simulate(store, guarantees, seed=1, operations=1500, clients=4, skipped=(), 
     return History.from_events(simulation.iter_events(operations, clients))
 
 
+@pytest.mark.randomized
 @pytest.mark.parametrize(
     "store, guarantees",
     [
@@ -42,6 +43,7 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
         assert list_signatures(history) == set(), seed
 
 
+@pytest.mark.randomized
 @pytest.mark.parametrize(
     "guarantees", tiered_params([WITH_REVISIONS, BY_KEY], gate=[BY_KEY]), ids=["revisions", "by key"]
 )
@@ -65,6 +67,7 @@ def test_bug_has_one_signature(store, skipped, signature, guarantees):
     assert list_signatures(history) == {signature}
 
 
+@pytest.mark.randomized
 @pytest.mark.parametrize(
     "store, guarantees, signature",
     [
@@ -195,6 +198,7 @@ def test_unsorted_listing_has_one_signature_whatever_selects_its_keys():
     assert list_signatures(build_history(put(0, "b", 1), put(2, "c", 2), *scans)) == {"keys-unsorted/scan"}
 
 
+@pytest.mark.randomized
 @pytest.mark.parametrize("has_lenient_search", [True, False])
 def test_wrong_get_is_blamed_after_many_timeouts(monkeypatch, has_lenient_search):
     monkeypatch.setattr(linearization, "MAX_SEARCH_STEPS", 1)

@@ -37,6 +37,7 @@ def compare_with_oracle(seed):
     return verdict.verdict
 
 
+@pytest.mark.randomized
 @pytest.mark.parametrize(
     "seeds",
     [

@@ -194,6 +194,7 @@ def test_mutated_watch_is_found(mutate: Callable[[Random, list[Record]], None], 
         assert check_report(tmp_path, store.operations, [watch]).verdict == "invalid", seed
 
 
+@pytest.mark.randomized
 @pytest.mark.parametrize("later_writes,rule", [(0, "revision-went-back"), (1, "watch-diverged"), (2, "watch-diverged")])
 def test_watched_delete_must_not_get_lost(later_writes: int, rule: str, tmp_path: Path) -> None:
     store = RandomEtcd(0, reads_every_revision=True)
