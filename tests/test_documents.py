@@ -120,7 +120,7 @@ def test_miss_excuses_only_what_depends_on_it(tmp_path: Path, monkeypatch: pytes
 
 
 def test_rate_of_a_rediscovery_leaves_out_tries_without_the_store() -> None:
-    assert format_row("x", list(Status)) == "| `x` | 1 of 3 | 33 % [6, 79] | 1 |"
+    assert format_row("x", list(Status)) == "| `x` | 1 of 3 | 33 % [6.1, 79] | 1 |"
     assert "not installed" in format_row("x", [Status.NOT_INSTALLED])
 
 
