@@ -129,10 +129,13 @@ def test_crash_chooses_its_point_and_saves_it_for_replays(run_crash_fault):
     result = run_crash_fault("safe", RESTART)
     assert result.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, result.reasons
     tries = {point.point: point.methods for point in result.crash_points if point.phase == "restart"}
-    assert (tries["create meta.new"], tries["rename meta"]) == ({"kill before": 1}, {})
     parameters = read_saved_crash_parameters(result)
-    assert (parameters["method"], parameters["point"]) == ("kill before", "create meta.new")
-    assert "create meta.new" in render_report(Path(result.run))
+    method, point = parameters["method"], parameters["point"]
+    assert (method, point) in {("kill before", "create meta.new"), ("kill after", "rename meta")}  # as the seed decides
+    assert tries.pop(point) == {method: 1}
+    assert tries
+    assert not any(tries.values())
+    assert point in render_report(Path(result.run))
 
 
 @pytest.mark.slow
