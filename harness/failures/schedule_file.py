@@ -77,14 +77,23 @@ def load_fault_schedule_into_plan(plan: Plan, path: str, given_options: Collecti
     )
     validate_scenario(generate_scenario(plan), path)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
-    needed_seconds = last_start_ns / SECOND + SUGGESTED_SECONDS_AFTER_LAST_FAULT
     if "seconds" not in given_options:
-        slack_ns = extra_run_time_for_slow_faults_ns(faults)
-        if last_start_ns + slack_ns >= plan.faults_end_ns:
-            plan = msgspec.structs.replace(plan, seconds=float(math.ceil(needed_seconds + slack_ns / SECOND)))
-    elif last_start_ns >= plan.faults_end_ns:
+        return _make_room_for_delays(plan, last_start_ns)
+    if last_start_ns >= plan.faults_end_ns:
+        needed_seconds = last_start_ns / SECOND + SUGGESTED_SECONDS_AFTER_LAST_FAULT
         raise UsageError(f"{path} has faults after the end of this run: use --time {needed_seconds:.0f} or more")
     return plan
+
+
+def _make_room_for_delays(plan: Plan, last_start_ns: int) -> Plan:
+    """Slow faults postpone later ones, and a postponed fault is skipped unless its end fits into the run too."""
+    ends_ns = [fault.until for fault in plan.scheduled_faults if isinstance(fault.until, int)]
+    needed_ns = max([last_start_ns, *(end_ns for end_ns in ends_ns if end_ns < plan.faults_end_ns)])
+    needed_ns += extra_run_time_for_slow_faults_ns(plan.scheduled_faults)
+    if needed_ns < plan.faults_end_ns:
+        return plan
+    seconds = math.ceil(needed_ns / SECOND + SUGGESTED_SECONDS_AFTER_LAST_FAULT)
+    return msgspec.structs.replace(plan, seconds=float(seconds))
 
 
 def _read_run_of_schedule(file: Path) -> Plan | None:
