@@ -94,8 +94,7 @@ def test_a_workload_without_reads_goes_on():
 def test_chaos_finds_a_leader_that_is_stale_until_its_first_commit(splitbrain, tmp_path, bug, status):
     (tmp_path / "store.py").write_text(ADAPTER)
     excluded = [f"-{name}" for name, each in FAULT_TYPES.items() if each.schedule_policy and name != "kill"]
-    options = f"--system store.py --set bug={bug} --nodes 3 --rate 80 --time 15 --seed 1"
-    if status == 1:
-        options += " --seeds 8 --skip-experiments"  # So many misses in a row are no bad luck.
+    seeds = "--seeds 8" if status == 1 else "--seed 1"  # Eight misses in a row are no bad luck.
+    options = f"--system store.py --set bug={bug} --nodes 3 --rate 80 --time 15 --skip-experiments {seeds}"
     result = splitbrain("run", *options.split(), "--faults", ",".join(["chaos", *excluded]), cwd=tmp_path)
     assert result.returncode == status, result.stdout + result.stderr
