@@ -6,6 +6,7 @@ and 4 for an infrastructure error. A bug in Splitbrain exits with 4 and never wi
 
 from __future__ import annotations
 
+import functools
 import gc
 import importlib
 import logging
@@ -266,9 +267,14 @@ def _import_command(module_name: str) -> ModuleType:
             os.environ[BLAS_THREADS_VARIABLE] = "1"
             cleanup.callback(os.environ.pop, BLAS_THREADS_VARIABLE)
         module = importlib.import_module(f"splitbrain.harness.commands.{module_name}")
-        if not gc.get_freeze_count():
-            gc.freeze()  # Otherwise each full collection searches all modules, and stalls a run's clients.
+        _freeze_heap_once()
     return module
+
+
+@functools.cache
+def _freeze_heap_once() -> None:
+    """Otherwise each full collection searches all modules, and stalls a run's clients."""
+    gc.freeze()
 
 
 def _placeholder_for_unloaded_command() -> None:

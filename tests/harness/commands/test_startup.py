@@ -57,6 +57,19 @@ def test_checker_offers_the_function_check_even_if_its_module_is_imported_first(
     subprocess.run([sys.executable, "-P", "-c", code], check=True)
 
 
+def test_modules_are_frozen_even_if_python_has_frozen_some_objects_itself() -> None:
+    """Python 3.12 does that at its start."""
+    code = """
+import gc
+gc.freeze()
+before = gc.get_freeze_count()
+from splitbrain.harness.__main__ import build_app
+build_app(["selftest"])
+assert gc.get_freeze_count() > before
+"""
+    subprocess.run([sys.executable, "-P", "-c", code], check=True)
+
+
 def convert_or_describe_error(convert: Any, context: typer.Context, value: object) -> str:
     try:
         return repr(convert(context, value))
