@@ -6,6 +6,7 @@ this process or in a worker. `key_check.py` checks a single key.
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -17,6 +18,9 @@ from . import key_check, worker_pool
 from .batches import check_small_keys_in_batches
 from .key_check import KeyCheck
 from .machine_limits import count_available_cores
+
+# Reading the cgroups takes longer than a small check, and one explanation makes hundreds of those.
+_count_cores_once = functools.cache(count_available_cores)
 
 
 class Progress(NamedTuple):
@@ -47,9 +51,7 @@ class KeyScheduler:
         self._meter = meter
         self._on_progress = on_progress
         self._were_workers_requested = workers is not None
-        if workers is None:
-            workers = count_available_cores()
-        self._worker_count = workers
+        self._worker_count = _count_cores_once() if workers is None else workers
         self._finished_ids: set[int] = set()  # the id() of each `KeyCheck` that needs no further attempt
         self._finished_op_count = 0
         self._last_progress = Progress(0, len(checks), 0, sum(len(check.operations) for check in checks))

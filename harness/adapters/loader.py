@@ -577,11 +577,11 @@ def _choose_varied_options(system: System, selected_adapter: AdapterChoice) -> t
 def _list_source_files(adapter_file: Path) -> list[str]:
     """Returns the adapter's file, and the user's modules that it has imported from the same folder."""
     files = {str(adapter_file)}
+    # Thousands of modules are loaded, and comparing strings is much faster than comparing paths.
+    prefix = f"{adapter_file.parent}/".replace("//", "/")
     for name, module in list(sys.modules.items()):
-        file = str(getattr(module, "__file__", None) or "/")
-        # Thousands of modules are loaded, and comparing strings is much faster than comparing paths.
-        is_library = "/site-packages/" in file or name.partition(".")[0] == "splitbrain"
-        if not is_library and adapter_file.parent.name in file and adapter_file.parent in Path(file).parents:
+        file = str(getattr(module, "__file__", None) or "")
+        if file.startswith(prefix) and "/site-packages/" not in file and name.partition(".")[0] != "splitbrain":
             files.add(str(Path(file)))
     return sorted(files)
 
