@@ -46,13 +46,18 @@ def load_test_adapter(class_name: str = "BuiltinWithStatus", cluster: str = "loc
 
 
 def open_cluster_in(
-    folder: Path, adapter: PreparedAdapter | None = None, nodes: tuple[str, ...] = NODES
+    folder: Path, adapter: PreparedAdapter | None = None, nodes: tuple[str, ...] = NODES, **options: Any
 ) -> RealCluster:
     """Starts a local cluster with one worker for each node."""
     # Some tests open a cluster in a subprocess and parse its stdout, so progress messages go to stderr.
     print_to_stderr = partial(print, file=sys.stderr)
     return open_local_cluster(
-        node_ids=nodes, adapter=adapter or load_test_adapter(), folder=folder, workers=len(nodes), say=print_to_stderr
+        node_ids=nodes,
+        adapter=adapter or load_test_adapter(),
+        folder=folder,
+        workers=len(nodes),
+        say=print_to_stderr,
+        **options,
     )
 
 
