@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 import sys
+from collections import Counter
 from collections.abc import Generator
 
 import docker
@@ -162,6 +163,7 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Selects the tests of the tier, and sets their worker groups and timeouts. Long tests run first."""
+    mark_unsampled_cases(items)
     config.hook.pytest_deselected(items=[item for item in items if not is_in_tier(item)])
     items[:] = [item for item in items if is_in_tier(item)]
     for item in items:
@@ -170,6 +172,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if THOROUGH in os.environ and has_mark(item, *LONG_MARKS) and not has_mark(item, "timeout"):
             item.add_marker(pytest.mark.timeout(THOROUGH_TIMEOUT_SECONDS))
     items.sort(key=lambda item: not has_mark(item, *LONG_MARKS))
+
+
+def mark_unsampled_cases(items: list[pytest.Function]) -> None:
+    counts = Counter()
+    for item in items:
+        if (sampled := item.get_closest_marker("sampled")) and not has_mark(item, "thorough", "extra"):
+            if counts[item.function] % sampled.kwargs["every"]:
+                item.add_marker(pytest.mark.thorough)
+            counts[item.function] += 1
 
 
 def has_mark(item: pytest.Item, *names: str) -> bool:

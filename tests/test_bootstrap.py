@@ -409,6 +409,7 @@ class TestSelftest:
         subprocess.run([ready_clone / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("arguments", bootstrap.PRECOMPILING_ARGUMENTS)
 def test_precompiling_commands_work_and_start_no_run(arguments: tuple[str, ...], tmp_path: Path) -> None:
     """The setup ignores their errors, so only this test notices a command that has become outdated."""

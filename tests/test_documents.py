@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import re
 import shlex
 from collections import defaultdict
@@ -24,7 +25,7 @@ from tests.support.document_runner import (
 )
 from tests.support.document_steps import CODE_BLOCK, PAGES, Command, list_commands
 
-FAST_COMMAND = re.compile(r"\./splitbrain (list|doctor|(check|convert|report|show) results/sample)")
+FAST_COMMAND = re.compile(r"\./splitbrain (list|(check|convert|report|show) results/sample)")
 MAX_COLUMNS = 120
 
 
@@ -130,13 +131,18 @@ def test_missing_program_excuses_only_a_store_that_is_not_installed() -> None:
     assert not is_store_missing("./splitbrain run --system splitbrain", output)
 
 
+@functools.cache
+def build_parser(command_name: str):
+    return get_command(build_app([command_name]))
+
+
 @pytest.mark.parametrize("command", ALL_COMMANDS)
 def test_documented_command_is_accepted_by_the_option_parser(command: str) -> None:
     for part in command.split(" && "):
         arguments = shlex.split(part, comments=True)[1:]
         if not part.startswith("./splitbrain ") or arguments[0] in {"selftest", "--help"}:
             continue
-        group = get_command(build_app(arguments))
+        group = build_parser(arguments[0])
         context = group.make_context("splitbrain", arguments)
         name, subcommand, rest = group.resolve_command(context, [*context._protected_args, *context.args])
         subcommand.make_context(name, rest, parent=context)

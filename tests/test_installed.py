@@ -146,10 +146,11 @@ def run_installed_package(
     )
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "cluster",
-    ["sim", pytest.param("local", marks=pytest.mark.thorough)],
+    ["sim", "local"],
 )
 def test_run_writes_to_the_working_directory_and_imports_nothing_from_it(
     installed_python: Path, user_folder: Path, cluster: str
@@ -182,6 +183,7 @@ assert raftnode.client.Client is splitbrain.raftnode.client.Client
     assert "--follow" in run_installed_package(installed_python, tmp_path, "-m", "checker", "--help").stdout
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_source_for_workers_is_a_whole_package(installed_python: Path, tmp_path: Path) -> None:
     """Without its top-level modules, a worker would ignore it, and run its own release."""

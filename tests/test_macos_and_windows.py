@@ -59,7 +59,7 @@ def test_run_on_windows_explains_the_container(way: str, tmp_path: Path) -> None
     "way, command",
     [
         pytest.param("launcher", "run", marks=pytest.mark.thorough),
-        ("installed", "run --system my_store.py"),
+        pytest.param("installed", "run --system my_store.py", marks=pytest.mark.thorough),
         pytest.param("module", "run --system etcd --cluster docker", marks=pytest.mark.thorough),
         ("module", "try my_store.py"),
     ],

@@ -107,6 +107,7 @@ def test_only_the_invalid_object_is_checked_individually(individual_checks: list
     assert (verdict.verdict, verdict.key, checked_keys) == ("invalid", last_read.key, {last_read.key})
 
 
+@pytest.mark.thorough
 def test_batch_without_numba_gives_the_verdicts_of_single_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     proofs = []
 

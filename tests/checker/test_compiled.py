@@ -339,6 +339,7 @@ def test_small_histories_are_decided_without_loading_compiled_code() -> None:
     assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=300)) == "valid True True"
 
 
+@pytest.mark.thorough
 def test_unwritable_cache_warns_once_and_still_compiles() -> None:
     program = """
 import warnings

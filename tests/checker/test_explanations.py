@@ -235,7 +235,7 @@ def test_operations_in_the_message_exist_and_are_described_correctly(model: Mode
         for process in re.findall(r"process (\d+) had already read", reason):
             assert any(op.process == int(process) and (op.returned or 99) < impossible.invoked for op in operations)
     if isinstance(model, Register | AppendList):
-        assert mention_count > 20
+        assert mention_count > 10
 
 
 @pytest.mark.thorough

@@ -698,6 +698,7 @@ def test_control_sequences_in_the_input_never_reach_the_terminal(
                 assert json.loads(captured.out)["key"] == CONTROL_SEQUENCES
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("program", [["checker", "--json"], ["splitbrain.harness", "check"]])
 def test_ascii_terminal_gets_escaped_characters(program: list[str], tmp_path: Path) -> None:
     path = tmp_path / "h"

@@ -130,7 +130,7 @@ def test_core_has_at_most_four_operations_if_values_are_unique(seed: int) -> Non
 def test_core_starts_from_any_state_if_values_repeat() -> None:
     """The core is a window before the impossible event, and assumes nothing about the state at its start."""
     invalid_count = 0
-    for seed in seeds(12):
+    for seed in seeds(20):
         operations = register_with_stale_read(seed, values=5, operations=400, clients=3)
         verdict = check(History(operations), Register())
         if verdict.verdict == "invalid":

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any
 
+import pytest
+
 from splitbrain.checker.algorithms import check_object_linearizability
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.history import History
@@ -50,6 +52,7 @@ def generate_valid_transactions(rng: Random) -> Iterator[dict[str, Any]]:
             yield {**event, "type": "invoke", "value": requests[client]}
 
 
+@pytest.mark.thorough
 def test_beam_leaves_the_budget_to_depth_first_search_if_there_are_many_clients() -> None:
     """With this seed, a beam with a high limit does not finish within a minute."""
     history = History.from_events(list(generate_valid_transactions(Random(8))))

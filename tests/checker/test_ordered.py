@@ -43,6 +43,7 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
         assert list_signatures(history) == set(), seed
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.randomized
 @pytest.mark.parametrize(
     "guarantees", tiered_params([WITH_REVISIONS, BY_KEY], gate=[BY_KEY]), ids=["revisions", "by key"]
@@ -140,6 +141,7 @@ def test_search_that_reaches_its_limit_is_undecided(monkeypatch):
     assert check(build_history(*puts, get(90, "a", None)), make_model("ordered")).verdict == "unknown"
 
 
+@pytest.mark.thorough
 def test_counts_do_not_multiply_the_orders_of_different_keys(monkeypatch):
     monkeypatch.setattr(linearization, "MAX_SEARCH_STEPS", 1)
     events = Simulation(1, BY_KEY, skipped=("value", "transaction")).iter_events(12_500, 10)

@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from tests.support.source_tree import ROOT
 
@@ -16,6 +18,7 @@ for adapter in (first, second, first):
 """
 
 
+@pytest.mark.thorough
 def test_simultaneous_runs_get_their_own_ports_and_keep_them() -> None:
     file = ROOT / "examples" / "s3" / "seaweedfs_s3.py"
     libraries = install_adapter_libraries(file, print)

@@ -65,9 +65,7 @@ def wait_until(condition: Callable[[], bool]) -> bool:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prctl(2)")
-@pytest.mark.parametrize(
-    "name", tiered_params(PROGRAMS, gate=["campaign and compare", "simulator of another revision"])
-)
+@pytest.mark.parametrize("name", tiered_params(PROGRAMS, gate=["campaign and compare"]))
 def test_workers_end_when_their_parent_is_killed(name: str, tmp_path: Path) -> None:
     command = [sys.executable, "-P", "-c", PREAMBLE + PROGRAMS[name], str(ROOT)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as parent:

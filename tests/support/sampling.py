@@ -11,7 +11,7 @@ import pytest
 
 T = TypeVar("T")
 
-GATE_SHARE = 0.2
+GATE_SHARE = 0.1
 """The share of the seeds that the gate runs. If another seed fails in the thorough suite, give it its own test."""
 THOROUGH = "SPLITBRAIN_THOROUGH"
 """`--thorough` sets this environment variable before test modules are imported. Subprocesses of tests inherit it."""

@@ -106,6 +106,7 @@ def test_correct_store_passes(workload: str, model: str) -> None:
     assert list(check_store(workload, model, None, range(1))) == ["valid"]
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("workload, model", ROWS)
 def test_anomalies_are_found_or_allowed_as_the_table_says(workload: str, model: str) -> None:
     cells = TABLE[workload, model].items()

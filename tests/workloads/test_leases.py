@@ -46,6 +46,7 @@ def test_correct_store_is_never_accused(workload: str, part: int) -> None:
         assert not any("early expiry" in warning for warning in verdict.warnings)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "workload, bug, signature",
     [
@@ -63,6 +64,7 @@ def test_bug_is_found(workload: str, bug: str, signature: str) -> None:
     assert all(finding.node and finding.at_ns and finding.headline for finding in findings)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "workload, bug, rule",
     [

@@ -65,6 +65,7 @@ def assert_passes(workload: str, seed: int) -> None:
     assert result.outcome == "pass" or not problems, (seed, result.analysis.findings)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("workload", tiered_params(SUPPORTED_WORKLOADS, gate=GATE_WORKLOADS))
 def test_correct_build_passes_under_chaos(workload: str) -> None:
     assert_passes(workload, 1000)
@@ -99,6 +100,7 @@ def test_many_indeterminate_transactions_are_decided_in_few_steps(monkeypatch: p
     assert_passes("multi", 26)
 
 
+@pytest.mark.thorough
 def test_refused_retry_does_not_override_the_first_response() -> None:
     """Regression test: the duplicate request reached a follower, and the append was recorded as failed."""
     assert_passes("sessions", 29)

@@ -22,7 +22,7 @@ from splitbrain.checker.formats.history_loader import FORMATS, load, load_from_b
 from splitbrain.checker.formats.source import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
-from tests.support.sampling import scaled_count, seeds, tiered_params
+from tests.support.sampling import scaled_count, seeds
 
 STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
 VALUES: st.SearchStrategy[Any] = st.recursive(
@@ -260,7 +260,8 @@ def test_fast_reader_falls_back_unless_edn_has_one_map_per_line(line: str) -> No
         jepsen.read_edn_fast(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
 
 
-@pytest.mark.parametrize("format_event", tiered_params([json.dumps, edn_line], gate=[json.dumps]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("format_event", [json.dumps, edn_line])
 def test_peak_memory_does_not_grow_with_the_file_size(
     format_event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -123,7 +123,7 @@ def select_steps(*prefixes: str) -> list[CheckStep]:
     "name",
     tiered_params(
         [*DEFINITE_MISTAKES, *AMBIGUOUS_MISTAKES],
-        gate=["false_refusals.py:RefusesOnTimeout", "shared_state.py:SharesKey", "queues.py:InventsElement"],
+        gate=["false_refusals.py:RefusesOnTimeout", "queues.py:InventsElement"],
     ),
 )
 def test_a_wrong_adapter_is_caught_by_the_step_for_its_mistake(name: str) -> None:
@@ -151,6 +151,7 @@ def test_a_wrong_adapter_is_caught_by_the_whole_check(name: str) -> None:
         assert any(mistake.text in f"{finding.problem}: {finding.advice}" for finding in findings)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_status_504_must_not_be_reported_as_not_done() -> None:
     """The store responds with 504, although it has applied the update."""
@@ -254,6 +255,7 @@ def test_a_dequeue_does_not_count_as_effective_if_the_element_comes_back() -> No
     assert (result.findings, result.warnings, result.notes) == ([], [], [])
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_receive_must_not_acknowledge_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """If `receive` itself acknowledges, a lost response loses the element, and a correct queue would be blamed."""

@@ -55,6 +55,7 @@ def thorough_case(method: str, message: str) -> Any:
     return pytest.param(method, message, marks=pytest.mark.thorough)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "method, message",

@@ -414,6 +414,7 @@ def run_single_node(adapter: Any, node: Node) -> Iterator[None]:
             process.kill()
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_pysyncobj_restores_its_values_from_a_snapshot(import_adapter: Importer, tmp_path: Path) -> None:
     module = import_adapter("pysyncobj_store")

@@ -119,6 +119,7 @@ def run_feed_store(splitbrain: RunCli, folder: Path, bug: str, *flags: str, faul
     return result.returncode, run_folder
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_run_finds_and_explains_a_dropped_event(splitbrain: RunCli, tmp_path: Path) -> None:
     status, folder = run_feed_store(splitbrain, tmp_path, "drops", "--skip-adapter-check")

@@ -64,12 +64,13 @@ def run_store(folder: Path, *statements: str, faults: tuple[str, ...] = ("power"
     return run_plan(plan, SilentProgress(), report=False)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "statement, explanation",
     [
         (WRITE_TRACE, "which reached only trace"),
-        pytest.param(NEVER_SYNC, "found no recent write", marks=pytest.mark.thorough),
-        pytest.param("pass", "n1/log outside its data folder", marks=pytest.mark.thorough),
+        (NEVER_SYNC, "found no recent write"),
+        ("pass", "n1/log outside its data folder"),
     ],
 )
 def test_data_outside_the_data_folder_is_inconclusive(tmp_path: Path, statement: str, explanation: str) -> None:

@@ -71,6 +71,7 @@ def list_real_cells():
     ]
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.parametrize("fault, death, node, expected", list_real_cells())
 def test_table_on_real_nodes(tmp_path, splitbrain, fault, death, node, expected):

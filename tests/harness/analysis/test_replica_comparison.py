@@ -111,8 +111,9 @@ PLANTED_BUGS = """                    threading.Thread(target=lambda: values["mi
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
-@pytest.mark.parametrize("is_buggy", [True, pytest.param(False, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("is_buggy", [True, False])
 def test_diverging_follower_and_dying_thread_are_found_in_a_real_store(tmp_path, is_buggy):
     source = Path(skeleton.__file__).parent
     store = (source / "store.py").read_text()

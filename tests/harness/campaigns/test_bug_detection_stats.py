@@ -35,6 +35,7 @@ def test_simulator_finds_most_planted_bugs_quickly() -> None:
     assert required_bugs <= {row.bug for row in always_found}
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("row", FOUND_BUGS)
 def test_recorded_seed_of_each_bug_still_has_the_recorded_failure(row: Detection) -> None:
     """After a change to what seeds generate, `python -m benchmarks.bugs --outdated` records new seeds."""

@@ -67,6 +67,7 @@ def test_passing_blocks_of_simulated_seeds_leave_no_folders(tmp_path: Path) -> N
     assert list(report.folder.glob("*/run.json")) == []
 
 
+@pytest.mark.thorough
 def test_block_of_seeds_continues_after_a_violation_and_reruns_one_seed_with_a_folder(tmp_path: Path) -> None:
     """If a block stopped at its first violation, one known bug would prevent most runs of a campaign."""
     matrix = Matrix(seeds="1..6", block=3, clusters=("sim",), faults=("chaos",), builds=("bug:quorum-half",))

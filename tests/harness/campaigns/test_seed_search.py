@@ -117,6 +117,7 @@ def test_coverage_is_merged_over_all_seeds_and_lacks_the_probes_of_excluded_faul
     assert sequential.states == full.states
 
 
+@pytest.mark.thorough
 def test_budget_ends_the_search() -> None:
     search = search_for_failing_seed(CHAOS_PLAN, range(1, 10**9), 1.0, SilentProgress(), processes=2)
     assert 1.0 <= search.wall_seconds < 30

@@ -50,6 +50,7 @@ def test_a_system_that_the_file_lacks_is_refused(names: list[str]) -> None:
         restrict_campaign_to_systems(CAMPAIGN, names)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_reports")
 def test_the_other_systems_need_not_be_installed(splitbrain: RunCli, tmp_path: Path) -> None:

@@ -162,6 +162,7 @@ def test_stripped_program_is_named_by_its_offset_and_its_build(tmp_path):
     assert re.fullmatch(rf"at {program.name}\+0x\w+ \(build 01234567\)", crash.site)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("own, expected", [(None, b"1"), ("full", b"full")])
 def test_nodes_are_asked_for_rusts_backtraces(program, tmp_path, monkeypatch, own, expected):
     monkeypatch.delenv("RUST_BACKTRACE", raising=False)

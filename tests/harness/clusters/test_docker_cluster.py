@@ -190,6 +190,7 @@ input()
 """
 
 
+@pytest.mark.thorough
 def test_resources_of_a_killed_harness_are_reaped_by_the_next_run(engine, tmp_path):
     command = [sys.executable, "-P", "-c", OPEN_CLUSTER_AND_WAIT, str(tmp_path)]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT / "packaging"), str(ROOT)])}

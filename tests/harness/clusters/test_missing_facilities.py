@@ -31,12 +31,13 @@ def call_splitbrain(*arguments, missing_families="", has_listener=False):
     return json.loads(result.stdout)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "cluster, faults",
     [
         ("local", "partition,power"),
-        pytest.param("local", "delay", marks=pytest.mark.thorough),
-        pytest.param("docker", "partition,power", marks=[pytest.mark.docker, pytest.mark.thorough]),
+        ("local", "delay"),
+        pytest.param("docker", "partition,power", marks=pytest.mark.docker),
     ],
 )
 def test_faults_take_effect_without_nftables_for_bridges(tmp_path, cluster, faults):
@@ -57,6 +58,7 @@ def test_doctor_names_the_remedy_for_each_lost_fault():
     assert "docker cluster" in lost or "networkingMode=nat" in lost["docker request"]
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("is_effective", [True, False])
 def test_doctor_really_cuts_the_power(monkeypatch, is_effective):
     if not is_effective:

@@ -53,6 +53,7 @@ def test_a_container_on_ubuntu_gets_both_remedies(tmp_path: Path) -> None:
         unshare.enter_new_namespaces()
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("restricted_sysctls")
 def test_doctor_succeeds_and_explains_how_to_get_disk_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -18,6 +18,7 @@ def save_run(folder: Path, workload: str, anomaly: Anomaly | None) -> str:
     return str(folder)
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "workload, level, status",
     [

@@ -117,6 +117,7 @@ def test_real_runs_share_one_adapter_check_and_the_search_history(splitbrain, mo
     assert sorted(each["coverage"]["so_far"]["runs"] for each in json.loads(done.stdout)["runs"]) == [1, 2]
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_violation_of_a_killed_run_is_reported(splitbrain, monkeypatch, tmp_path):
     monkeypatch.setenv("STORE_BUGS", "bad-compaction")

@@ -288,6 +288,7 @@ def list_rules(log):
     return {finding.rule for finding in analyze_run(log).findings if finding.is_violation}
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("stops", [True, False])
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("workload, share", [("append", 0.1), ("append", 0.6), ("register", 0.3), ("set", 0.2)])
@@ -298,6 +299,7 @@ def test_reads_that_are_stale_by_chance_have_one_name(workload, share, nodes, st
         assert list_rules(log) == {"stale-read"}, seed
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_loss_stays_a_loss_among_stale_reads(nodes):
     plan = replace(PLAN, nodes=nodes, workloads=("append",))

@@ -129,6 +129,7 @@ def test_choice_of_recording_does_not_change_a_simulated_run(tmp_path: Path, see
     assert first.trace_hash == second.trace_hash
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_replaying_recorded_operations_gives_the_same_trace(seed: int) -> None:
     """`splitbrain replay RUN` relies on this. Some of these seeds give extended runs."""

@@ -68,5 +68,6 @@ def test_report_shows_the_downtime_of_a_new_fault_type(extended_source: Path, tm
     ]
 
 
+@pytest.mark.thorough
 def test_simulator_coverage_counts_a_new_fault_type(extended_source: Path) -> None:
     assert run_python(extended_source, "-c", SIMULATION_WITH_COVERAGE) == "1\n"

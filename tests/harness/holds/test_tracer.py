@@ -267,8 +267,9 @@ def test_reasons_why_holds_are_unsupported(program: Program, tmp_path: Path) -> 
         assert not second_tracer.start_holds(lambda: [program.pid], HoldRequest(kills=False, seed=1)).poll().holds
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
-@pytest.mark.parametrize("rounds", [30, pytest.param(1500, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("rounds", [30, 1500])
 def test_program_survives_attaching_and_detaching_while_threads_come_and_go(program: Program, rounds: int) -> None:
     rng = Random(1)
     program.ask("churn")

@@ -182,6 +182,7 @@ RECORD_TIMELINE_TEXTS_JS = """() => new Promise((resolve) => {
 })"""
 
 
+@pytest.mark.thorough
 @pytest.mark.browser
 @pytest.mark.slow
 def test_timeline_has_a_leader_row_for_each_shard_and_deposes_no_leader_of_another(browser, tmp_path):

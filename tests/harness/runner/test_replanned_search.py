@@ -9,6 +9,7 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_second_plan_may_have_disk_faults_that_the_first_lacked(tmp_path, monkeypatch):
     for module, fault in ((scenario, "pause"), (cluster_lifecycle, "power")):

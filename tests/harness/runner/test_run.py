@@ -48,6 +48,12 @@ READS = {"read", "elements"}
 TIMED_PHASES = ("triggered", "installed", "healed")
 
 
+@pytest.fixture(autouse=True)
+def few_repeated_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No store here is wrong by chance. test_examination.py tests the repetitions."""
+    monkeypatch.setattr("splitbrain.harness.driver.doubtful_reads.MAX_ROUNDS", 1)
+
+
 def respond_with(request: OperationRequest, value: object) -> OperationAttempt:
     """Responds as the addressed node. Otherwise the final reads would be retried until the recovery timeout."""
     return OperationAttempt(request.preferred_node or "n1", 200, body={"value": value})

@@ -48,6 +48,7 @@ def count_failed(history, last):
     return sum(bool(observation.sightings) for observation in history.observations[-last:])
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "needs, suspects",
     [
@@ -79,6 +80,7 @@ def test_two_faults_of_which_either_is_enough_are_avoided_together():
     assert not learn_conditions([LOSS], history.observations).needed
 
 
+@pytest.mark.thorough
 def test_two_failures_each_get_their_own_condition_and_are_avoided_together():
     bugs = [Failure(LOSS, POWER), Failure("stale-read", ConditionSet(faults=("pause",)))]
     history = search(bugs, range(24))

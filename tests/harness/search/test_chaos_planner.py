@@ -73,6 +73,7 @@ def test_kinds_of_a_fault_type_take_turns_across_runs():
         assert max(rounds) > 0, fault_type
 
 
+@pytest.mark.thorough
 def test_long_search_tries_every_kind(long_search):
     attempts = long_search.attempts_by_kind()
     assert [
@@ -126,6 +127,7 @@ def test_single_node_gets_no_network_faults():
     assert not {"partition", "delay", "packets", "members"} & fault_types
 
 
+@pytest.mark.thorough
 def test_long_excluded_fault_type_does_not_take_all_the_time():
     memory = simulate_search(50, excluded=("crash",))
     faults = plan_chaos_schedule(make_chaos_plan(), memory)
@@ -181,6 +183,7 @@ def test_new_store_loses_all_power_early_but_not_at_once(nodes, cut, seed):
     assert any(SECOND < start_ns < 12 * SECOND for start_ns in starts_ns)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("earlier_runs", [0, 1, 20])
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_simultaneous_runs_begin_with_different_faults(nodes, earlier_runs):
@@ -246,6 +249,7 @@ def test_category_that_is_far_ahead_does_not_erase_the_lag_of_another():
     assert next(fault.family for fault in faults if fault.family in {"compound", "crash"}) == "compound"
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_next_run_has_the_faults_that_earlier_ones_have_not_reached(seed):
     memory = simulate_search(20)

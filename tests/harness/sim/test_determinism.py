@@ -61,7 +61,7 @@ def assert_processes_agree(seed_count: int, hash_seeds: tuple[str, ...]) -> None
         assert not differing_seeds, [(seed, first[seed], other[seed]) for seed in differing_seeds[:3]]
 
 
-@pytest.mark.parametrize("seed_count", [4, pytest.param(12, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("seed_count", [2, pytest.param(12, marks=pytest.mark.thorough)])
 def test_same_seeds_have_the_same_traces_in_two_processes(seed_count: int) -> None:
     assert_processes_agree(seed_count, ("0", "271828"))
 

@@ -32,6 +32,7 @@ def list_scenarios_with_membership_changes() -> list[Scenario]:
     return [scenario for scenario in map(generate_scenario, CHAOS_PLANS) if has_fault_type(scenario, "members")]
 
 
+@pytest.mark.thorough
 def test_chaos_with_membership_changes_has_no_violation_and_hits_the_membership_probes() -> None:
     coverage = Coverage()
     for scenario in list_scenarios_with_membership_changes():

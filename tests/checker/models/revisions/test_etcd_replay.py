@@ -171,6 +171,7 @@ def promise_future_revision(_: Random, batches: list[Record]) -> None:
     batches.append({"IsProgressNotify": True, "Revision": 10**12, "Time": 10**9})
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "mutate",
     [

@@ -12,15 +12,16 @@ from benchmarks.comparisons import (
     read_recordings,
     select_comparisons,
 )
-from tests.support.sampling import tiered_params
 
 
-@pytest.mark.parametrize("machine", tiered_params(SLOWDOWN_BY_MACHINE, gate=["busy"]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("machine", SLOWDOWN_BY_MACHINE)
 def test_equal_builds_differ_in_at_most_one_of_twenty_comparisons(machine: str) -> None:
     assert count_reported_differences(select_comparisons(read_recordings(), machine, slower=False)) <= DRAWS / 20
 
 
-@pytest.mark.parametrize("machine", tiered_params(SLOWDOWN_BY_MACHINE, gate=["busy"]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("machine", SLOWDOWN_BY_MACHINE)
 def test_slower_build_is_detected_in_four_of_five_comparisons(machine: str) -> None:
     assert count_reported_differences(select_comparisons(read_recordings(), machine, slower=True)) >= DRAWS * 4 / 5
 

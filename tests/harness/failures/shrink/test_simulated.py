@@ -73,6 +73,7 @@ def shrunk(original: Scenario) -> ShrinkResult:
     return shrink_simulated_run(original, 300.0, SilentProgress())
 
 
+@pytest.mark.thorough
 def test_no_single_part_of_the_result_can_be_removed(shrunk: ShrinkResult) -> None:
     assert shrunk.minimal
     scenario, failure = shrunk.scenario, Failure("promise-kept")

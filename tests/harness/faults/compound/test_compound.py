@@ -134,6 +134,7 @@ def test_compound_fault_with_same_parameters_takes_same_steps():
     assert read_script_steps(first) == read_script_steps(second)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "kind, bug",
     [

@@ -148,6 +148,7 @@ def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_
     assert "no data was at stake" in result.reasons[0]
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "is_leader, outcome, signatures",
@@ -233,6 +234,7 @@ def test_crash_with_writes_parameter_uses_plain_write_as_point(run_crash_fault):
     assert read_saved_crash_parameters(result)["point"] == "write meta.new"
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_first_catch_up_learns_the_calls_of_a_start_from_a_peer(tmp_path):
     parameters = {"order": ("n1", "n2", "n3"), "phase": "catch-up"}

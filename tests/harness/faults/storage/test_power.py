@@ -258,6 +258,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_files_written_between_listening_and_load_survive_power_cut(tmp_path):
     """Mimics ZooKeeper, which listens first and then writes an initial snapshot that it never syncs."""
