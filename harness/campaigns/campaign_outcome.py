@@ -105,13 +105,25 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return group_excused_crashes(self.results.records)
 
     @property
+    def unrun_cells(self) -> list[Cell]:
+        pairs = zip(self.metadata.cells, self.results.tallies, strict=True)
+        return [cell for cell, tally in pairs if self.ended and cell.count and not tally.run_count]
+
+    @property
+    def starved_cells(self) -> list[Cell]:
+        """Returns the unrun cells that prevent a pass: those with guaranteed runs, or all if only regressions ran."""
+        pairs = zip(self.metadata.cells, self.results.tallies, strict=True)
+        has_run_matrix = any(tally.run_count for cell, tally in pairs if not cell.regression)
+        return [cell for cell in self.unrun_cells if cell.min_runs or not has_run_matrix]
+
+    @property
     def outcome(self) -> Outcome:
         """Returns the worst outcome, ignoring known failures. An incomplete campaign is at best inconclusive."""
         outcomes = [comparison.outcome for comparison in self.compared]
         outcomes += (self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count)
         if self.rises:
             outcomes.append(Outcome.VIOLATION)
-        if not self.ended or self.missing_clusters:
+        if not self.ended or self.missing_clusters or self.starved_cells:
             outcomes.append(Outcome.INCONCLUSIVE)
         return worst_outcome(outcomes)
 

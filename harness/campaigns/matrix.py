@@ -254,12 +254,15 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
     return tuple(name.strip() for name in text.split(",") if name.strip() not in {"", "none"})
 
 
+def has_chosen_workloads(plan: Plan) -> bool:
+    """If the user names no workload for a third-party store, its adapter chooses them only when a run starts."""
+    return plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields
+
+
 def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
-    # The description lists the workloads only if they are already known. If the user tests a third-party store and
-    # names no workload, the store's adapter chooses the workloads later, when the run starts.
-    if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
+    if has_chosen_workloads(plan):
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")
     return ", ".join(parts) + format_non_default_settings_as_suffix(plan)

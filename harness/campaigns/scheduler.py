@@ -4,6 +4,8 @@ Without a time budget, the configurations take turns, so that a campaign that st
 
 With a budget, each configuration first gets its minimum number of runs. The time is then divided among the
 configurations according to their weights. A configuration also stops if it has used up a time limit of its own.
+
+Some runs are *guaranteed*, and start even when the time is up: a configuration's minimum, and one of each regression.
 """
 
 from __future__ import annotations
@@ -41,10 +43,12 @@ class Scheduler:
         self._finished_job_count[result.cell] += 1
         self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
 
-    def take_next_job(self, lacks_cluster: Callable[[str], bool]) -> Job | None:
+    def take_next_job(self, lacks_cluster: Callable[[str], bool], *, only_guaranteed: bool) -> Job | None:
         """Returns the next job to run, or None if no job is left that the workers can run."""
         missing_clusters = self.find_missing_clusters(lacks_cluster)
         candidates = [i for i in self.find_unfinished_cells() if self._cells[i].plan.cluster not in missing_clusters]
+        if only_guaranteed:
+            candidates = [index for index in candidates if self._count_owed_runs_of_cell(index)]
         if not candidates:
             return None
         index = min(candidates, key=self._compute_cell_priority)
@@ -65,6 +69,15 @@ class Scheduler:
         """Takes back a job that could not start, so that `take_next_job` can hand it out again later."""
         self._assigned_job_numbers[job.cell].discard(job.number)
         self._next_job_number[job.cell] = min(self._next_job_number[job.cell], job.number)
+
+    def count_owed_runs(self) -> int:
+        """Counts the guaranteed runs that have not started."""
+        return sum(map(self._count_owed_runs_of_cell, self.find_unfinished_cells()))
+
+    def _count_owed_runs_of_cell(self, index: int) -> int:
+        cell = self._cells[index]
+        guaranteed = 1 if cell.regression else min(cell.min_runs, cell.count)
+        return max(0, guaranteed - len(self._assigned_job_numbers[index]) * cell.seeds_per_job)
 
     def _has_jobs_left(self, index: int) -> bool:
         cell = self._cells[index]

@@ -181,13 +181,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
-    unrun = [
-        cell for cell, tally in zip(report.metadata.cells, report.results.tallies, strict=True) if not tally.run_count
-    ]
-    print_lines_with_label(
-        "not run",
-        *(format_campaign_configuration_label(cell.plan) for cell in unrun if report.ended and not cell.against),
-    )
+    print_lines_with_label("not run", *(format_campaign_configuration_label(cell.plan) for cell in report.unrun_cells))
     coverage_maps = sum_fault_coverage_by_store(report.results)
     print_lines_with_label(
         "coverage",

@@ -58,6 +58,14 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
             yield from _generate_test_case_per_run(report, cell_index)
         elif report.results.tallies[cell_index].run_count:
             yield _make_test_case_for_whole_cell(report, cell_index)
+    starved_cells = report.starved_cells
+    for cell in report.unrun_cells:
+        case = _make_test_case(report, cell, _describe_seeds(cell), 0)
+        if cell in starved_cells:
+            _add_outcome_element(case, Outcome.INCONCLUSIVE, ["not run"], is_known=False)
+        else:
+            ET.SubElement(case, "skipped", message="not run")
+        yield case
     for rise in report.rises:
         name = _sanitize_for_xml(f"rate of {rise.entry.signature} ({rise.now.setup})")
         case = ET.Element("testcase", classname=report.metadata.campaign, name=name, time="0")
@@ -109,10 +117,13 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     for bucket in report.results.buckets.values():
         if bucket.cell == cell_index and bucket.example.command:
             lines.append(f"again: {bucket.example.command}")
-    seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
-    case = _make_test_case(report, cell, seeds, tally.wall_seconds)
+    case = _make_test_case(report, cell, _describe_seeds(cell), tally.wall_seconds)
     _add_outcome_element(case, outcome, lines, is_known=outcome == Outcome.PASS and bool(known_signatures))
     return case
+
+
+def _describe_seeds(cell: Cell) -> str:
+    return "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
 
 
 def _add_differences(report: CampaignReport, message: str, sightings: Iterable[TargetSighting]) -> str:

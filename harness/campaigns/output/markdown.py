@@ -12,6 +12,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.matrix import has_chosen_workloads
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
@@ -80,6 +81,8 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
     unjudged = report.results.run_count - sum(tally.judged_runs.total() for tally in report.results.tallies)
     if unjudged > sum(report.tolerated_runs.values()):
         sentences.append(f"{format_count(unjudged, 'run')} had no verdict.")
+    if starved := report.starved_cells:
+        sentences.append(f"{format_count(len(starved), 'combination')} had no run.")
     return " ".join(sentences) or "Nothing failed."
 
 
@@ -154,7 +157,8 @@ def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[st
         if cell.regression:
             cluster += ", regression"
         workloads = dict.fromkeys(name for record in records for name in record.workload)
-        yield plan.target_name, cluster, ", ".join(workloads or plan.workloads), ", ".join(plan.faults) or "none"
+        planned = plan.workloads if has_chosen_workloads(plan) else ()
+        yield plan.target_name, cluster, ", ".join(workloads or planned), ", ".join(plan.faults) or "none"
 
 
 def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSummary]) -> list[str]:

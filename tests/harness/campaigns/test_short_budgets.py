@@ -1,0 +1,55 @@
+"""Tests what a campaign runs and reports if its budget is too short for its file."""
+
+from xml.etree import ElementTree as ET
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
+from splitbrain.harness.campaigns.output.markdown import format_configuration_table_rows
+from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
+
+
+@pytest.fixture
+def run_night(tmp_path, monkeypatch):
+    """Each run takes 15 seconds. Two regressions want ten runs each."""
+    monkeypatch.setattr(JobDispatcher, "_elapsed_seconds", property(lambda self: 15 * self._results.run_count))
+    (tmp_path / "kept.toml").write_text('name = "kept"\n[[matrix]]\nseeds = "1..10"\nfaults = ["kill", "pause"]')
+
+    def run(least, seeds="fresh", **budget):
+        matrix = Matrix(seeds=seeds, faults=("none", "partition"), least=least)
+        return run_fake_campaign(tmp_path, FakeRunner(), Campaign("x", (matrix,), regressions="kept.toml", **budget))
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "least, budget, run_counts, outcome",
+    [
+        (2, {"time": "10s"}, [1, 1, 2, 2], "pass"),
+        (1, {"time": "50s"}, [2, 2, 1, 1], "pass"),
+        (2, {"runs": 7}, [2, 1, 2, 2], "pass"),
+        (1, {"runs": 3}, [1, 1, 1, 0], "inconclusive"),
+        (0, {"time": "10s"}, [1, 1, 0, 0], "inconclusive"),
+        (0, {"runs": 21}, [10, 10, 1, 0], "pass"),
+    ],
+)
+def test_regressions_do_not_take_the_guaranteed_runs(run_night, least, budget, run_counts, outcome):
+    report = run_night(least, **budget)
+    assert ([tally.run_count for tally in report.results.tallies], report.outcome) == (run_counts, outcome)
+    assert ("had no run" in (report.folder / "summary.md").read_text()) == (outcome != "pass")
+
+
+@pytest.mark.parametrize("seeds", ["fresh", "1..3"])
+@pytest.mark.parametrize("runs, tags", [(2, ["error", "error"]), (21, ["skipped"])])
+def test_junit_has_the_combinations_without_a_run(run_night, seeds, runs, tags):
+    suite = ET.parse(run_night(0, seeds, runs=runs).folder / "junit.xml")  # noqa: S314 - The test has written it.
+    assert [element.tag for element in suite.findall(".//testcase/*")] == tags
+
+
+def test_workloads_that_an_adapter_never_chose_are_not_listed(run_night):
+    report = run_night(0, runs=2)
+    cells = tuple(replace(cell, plan=replace(cell.plan, system="etcd")) for cell in report.metadata.cells)
+    rows = format_configuration_table_rows(replace(report, metadata=replace(report.metadata, cells=cells)))
+    assert [bool(row[2]) for row in rows] == [True, True, False, False]
