@@ -73,6 +73,16 @@ class Marker:
                     entry = _drop_setting(entry, name)
             self._store(position, reduce(_widen_entry, sightings, entry))
 
+    def mark_entry_as_fixed(self, position: int) -> None:
+        """For a failure whose runs are gone."""
+        entry = self.entries[position]
+        if entry.status == TriageStatus.KNOWN:
+            also = tuple(name for name in entry.also if name not in list_other_forms(entry.signature))
+            today = dt.datetime.now(dt.UTC).date()
+            entry = entry.with_conditions(entry.conditions)
+            entry = replace(entry, status=TriageStatus.FIXED, also=also, since=today, nodes=(), rates=())
+        self._store(position, entry)
+
     def narrow_marks(self, *, include_unmarked: bool) -> None:
         for position, entry in self.entries.items():
             if position in self.marked or (include_unmarked and entry.status == TriageStatus.KNOWN):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -32,6 +32,7 @@ from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
     add_current_signatures,
+    compute_failure_group_id,
     find_entries_with_earlier_class,
     read_known_failures,
     write_known_failures,
@@ -104,7 +105,7 @@ def list_or_mark_campaign_failures(
     marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, note, targets)
     if note and known_ is None and fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
-    _mark_groups(marker, summary.groups, known_, fixed)
+    _mark_groups(marker, summary.groups, read_earlier_campaign_summaries(folder, outline.campaign), known_, fixed)
     samples = read_samples(folder)
     marker.learn_rates(samples)
     if marker.has_changes:
@@ -180,31 +181,50 @@ def _read_summary_of_ended_campaign(folder: Path) -> CampaignSummary:
         raise UsageError(f"{folder / SUMMARY_FILE} cannot be read: {error}") from error
 
 
-def _mark_groups(marker: Marker, groups: list[GroupSummary], known_ids: str | None, fixed_ids: str | None) -> None:
+def _mark_groups(
+    marker: Marker,
+    groups: list[GroupSummary],
+    earlier: Iterable[CampaignSummary],
+    known_ids: str | None,
+    fixed_ids: str | None,
+) -> None:
     # A night without the failure is evidence too.
     only_narrows = known_ids == "all" and not groups and any(each.is_provisional for each in marker.entries.values())
-    known = [] if only_narrows else _select_groups(groups, known_ids, TriageStatus.KNOWN)
-    fixed = _select_groups(groups, fixed_ids, TriageStatus.FIXED)
-    if conflicts := [group.id for group in known if group in fixed]:
+    groups_by_id = {group.id: group for group in groups}
+    known = [] if only_narrows else _select_ids(groups_by_id, known_ids, TriageStatus.KNOWN)
+    entry_ids: dict[int, str] = {}  # by position, of the marks whose failure no night has
+    if fixed_ids not in {None, "all"}:  # After a fix, only earlier nights have the failure, or only its mark.
+        for campaign in earlier:
+            for group in campaign.groups:
+                groups_by_id.setdefault(group.id, group)
+        for position, entry in marker.entries.items():
+            if (entry_id := compute_failure_group_id(entry.signature)) not in groups_by_id and not entry.planted:
+                entry_ids[position] = entry_id
+    fixed = _select_ids(dict.fromkeys([*groups_by_id, *entry_ids.values()]), fixed_ids, TriageStatus.FIXED)
+    if conflicts := [group_id for group_id in known if group_id in fixed]:
         raise UsageError(f"{conflicts[0]} cannot be both known and fixed: give it to one of --known and --fixed")
-    for group in fixed:
-        marker.mark_group(group, TriageStatus.FIXED, is_named=False)
-    for group in known:
-        marker.mark_group(group, TriageStatus.KNOWN, is_named=known_ids != "all")
+    for position, entry_id in entry_ids.items():
+        if entry_id in fixed:
+            marker.mark_entry_as_fixed(position)
+    for group in groups_by_id.values():
+        if group.id in fixed:
+            marker.mark_group(group, TriageStatus.FIXED, is_named=False)
+    for group_id in known:
+        marker.mark_group(groups_by_id[group_id], TriageStatus.KNOWN, is_named=known_ids != "all")
     marker.narrow_marks(include_unmarked=known_ids == "all")
 
 
-def _select_groups(groups: list[GroupSummary], ids_option: str | None, status: TriageStatus) -> list[GroupSummary]:
+def _select_ids(choices: Collection[str], ids_option: str | None, status: TriageStatus) -> list[str]:
     if ids_option is None:
         return []
-    groups_by_id = {group.id: group for group in groups}
-    if ids_option == "all":
-        ids = list(groups_by_id)
-    else:
-        ids = [require_known_name("failure", group_id, groups_by_id) for group_id in split_comma_option(ids_option)]
+    ids = list(choices if ids_option == "all" else split_comma_option(ids_option))
     if not ids:
-        raise UsageError(f"--{status} names no failure: {', '.join(groups_by_id) or 'there is none'}")
-    return [group for group in groups if group.id in ids]
+        raise UsageError(f"--{status} names no failure: {', '.join(choices) or 'there is none'}")
+    for group_id in ids:
+        if group_id not in choices:
+            hint = f"choose from {', '.join(choices)}" if choices else "this campaign had no failure"
+            raise UsageError(f"--{status}: no failure has the id {group_id!r}; {hint}")
+    return [group_id for group_id in choices if group_id in ids]
 
 
 def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Iterator[str]:
