@@ -301,7 +301,9 @@ def _read_example_faults(run_folder: str) -> _ExampleFaults:
     has_leader = run.metadata.get("plan", {}).get("led", True)
     aliases = {} if has_leader else LEADERLESS_KIND_NAMES
     active = sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
-    return _ExampleFaults(active, story.lines[0].removesuffix(".") if story and story.told_steps else "")
+    return _ExampleFaults(
+        active, " ".join(story.opening or story.events[:1]).removesuffix(".") if story and story.told_steps else ""
+    )
 
 
 def _make_path_relative(path: str, base: Path) -> str:

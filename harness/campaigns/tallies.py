@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -45,6 +45,8 @@ MAX_NO_RESULT_REASONS = 20
 # works.
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
+RunId = int | str  # within a cell: the seed, or the folder's name for a run of an experiment
+
 
 class FailureExample(msgspec.Struct, frozen=True):
     """A failing run that the report shows as an example of one kind of failure."""
@@ -73,7 +75,7 @@ class FailureBucket(msgspec.Struct):
     signature: str
     cell: int
     example: FailureExample  # the best one among the sightings with the worst status
-    runs: int = 0
+    run_ids: set[RunId] = set()
     # How often each symptom, such as `stale-read/follower`, appeared when failing runs were simulated again with
     # different timing. One bug can cause several symptoms. So failures with a similar mix of symptoms are attributed to
     # the same bug.
@@ -81,6 +83,10 @@ class FailureBucket(msgspec.Struct):
     is_from_experiment: bool = False  # whether only an experiment has met it, and none of the campaign's own runs
     examples: dict[TargetSighting, FailureExample] = {}
     status: GroupStatus = GroupStatus.NEW
+
+    @property
+    def runs(self) -> int:
+        return len(self.run_ids)
 
     def add_sighting(self, sighting: TargetSighting, example: FailureExample) -> None:
         if sighting not in self.examples or example.rank < self.examples[sighting].rank:
@@ -91,6 +97,11 @@ class FailureBucket(msgspec.Struct):
         worst = [example for sighting, example in self.examples.items() if sighting.judge(known) == self.status]
         if not self.example.scenario:  # A shrunk example stays.
             self.example = min(worst, key=lambda example: example.rank)
+
+
+def _count_runs(buckets: Iterable[FailureBucket]) -> int:
+    """A run with several signatures is in several buckets."""
+    return len({(bucket.cell, run_id) for bucket in buckets for run_id in bucket.run_ids})
 
 
 class FailureGroup(msgspec.Struct):
@@ -116,7 +127,7 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def run_count(self) -> int:
-        return sum(bucket.runs for bucket in self.buckets)
+        return _count_runs(self.buckets)
 
     @property
     def cell_indexes(self) -> list[int]:
@@ -126,8 +137,8 @@ class FailureGroup(msgspec.Struct):
     def runs_by_build(self) -> dict[str, int]:
         """Returns the number of failing runs of each build, the highest number first."""
         counts: Counter[str] = Counter()
-        for bucket in self.buckets:
-            counts[bucket.example.build] += bucket.runs
+        for build in dict.fromkeys(bucket.example.build for bucket in self.buckets):
+            counts[build] = _count_runs(bucket for bucket in self.buckets if bucket.example.build == build)
         return dict(counts.most_common())
 
     @property
@@ -268,7 +279,7 @@ class CampaignResults:
         A run with several different failures is counted once for each of them.
         """
         sighting = self._find_sighting(result, plain_signature)
-        bucket = self._count_sighting(sighting, self._make_example(result, row, plain_signature, reason), runs=1)
+        bucket = self._count_sighting(sighting, self._make_example(result, row, plain_signature, reason), row.seed)
         # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
         # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {bucket.signature: 1}))
@@ -282,17 +293,17 @@ class CampaignResults:
                 plan = self.cells[result.cell].make_plan_for_seed(row.seed)
                 example = replace(example, command=format_rerun_command_outside_campaign(plan))
             self.symptoms[key] = FailureBucket(sighting.failure.signature, result.cell, example)
-        self.symptoms[key].runs += 1
+        self.symptoms[key].run_ids.add(row.seed)
 
     def _find_sighting(self, result: JobResult, plain_signature: str) -> TargetSighting:
         findings = (*result.record.findings, *result.record.symptoms)
         return self.targets[result.cell].find_sighting(plain_signature, result.record.observation, findings)
 
-    def _count_sighting(self, sighting: TargetSighting, example: FailureExample, runs: int) -> FailureBucket:
+    def _count_sighting(self, sighting: TargetSighting, example: FailureExample, *run_ids: RunId) -> FailureBucket:
         signature = sighting.failure.signature
-        self.tallies[example.cell].violations[signature] += runs
         bucket = self.buckets.setdefault((example.cell, signature), FailureBucket(signature, example.cell, example))
-        bucket.runs += runs
+        bucket.run_ids.update(run_ids)
+        self.tallies[example.cell].violations[signature] = bucket.runs
         bucket.add_sighting(sighting, example)
         return bucket
 
@@ -301,7 +312,7 @@ class CampaignResults:
         for cell_index, sighting in list(self.symptoms):
             if sighting.judge(known) == GroupStatus.BACK:
                 symptom = self.symptoms.pop((cell_index, sighting))
-                self._count_sighting(sighting, symptom.example, symptom.runs)
+                self._count_sighting(sighting, symptom.example, *symptom.run_ids)
         for bucket in self.buckets.values():
             bucket.apply_marks(known)
 
@@ -327,7 +338,7 @@ class CampaignResults:
         """Adds what the experiment on `subject` has met. Its runs count only for a failure that the cell lacks."""
         for other in experiment.other_violations:
             self._add_other_violation(subject, other)
-        for seen in (each for observation in experiment.observations for each in observation.sightings):
+        for run, seen in ((trial.run, each) for trial in experiment.observations for each in trial.sightings):
             sighting = self.targets[subject.cell].make_sighting(
                 seen.failure.signature, seen.failure.conditions, seen.failure.former_signatures
             )
@@ -336,9 +347,9 @@ class CampaignResults:
             example = replace(subject, reason=reason, is_primary=False, is_from_experiment=True)
             if seen.is_symptom:
                 bucket = FailureBucket(signature, subject.cell, example)
-                self.symptoms.setdefault((subject.cell, sighting), bucket).runs += 1
+                self.symptoms.setdefault((subject.cell, sighting), bucket).run_ids.add(run)
             elif (subject.cell, signature) in self.buckets:
-                self._count_sighting(sighting, example, runs=0)
+                self._count_sighting(sighting, example)
 
     def _add_other_violation(self, subject: FailureExample, other: OtherViolation) -> None:
         # The campaign's folder may have been moved since the experiment.
@@ -357,9 +368,9 @@ class CampaignResults:
             other.signature, other.conditions, other.finding.former_signatures
         )
         if (subject.cell, sighting.failure.signature) in self.buckets:
-            self._count_sighting(sighting, example, runs=0)
+            self._count_sighting(sighting, example)
         else:
-            self._count_sighting(sighting, example, runs=1).is_from_experiment = True
+            self._count_sighting(sighting, example, folder.name).is_from_experiment = True
 
     def _attach_rerun_folder(self, rerun: JobResult) -> None:
         """Links the recorded failures of a seed to the results folder that a rerun of that seed has written.
@@ -398,8 +409,8 @@ class CampaignResults:
         Only the configurations in which those failures occurred at least once are counted.
         """
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
-        failed_runs = sum(bucket.runs for bucket in group.buckets if not bucket.is_from_experiment)
-        # A run counts once for each of its failures, so the sum can exceed the number of runs.
+        failed_runs = _count_runs(bucket for bucket in group.buckets if not bucket.is_from_experiment)
+        # A symptom that is back also counts in the runs of experiments, which the total lacks.
         return wilson_interval(min(failed_runs, total_runs), total_runs)
 
 
