@@ -93,7 +93,7 @@ PHASE_DESCRIPTIONS = {
     NodePhase.SERVING: "while it was serving",
     NodePhase.MAINTENANCE: "during maintenance",
     NodePhase.RESTART: "while it was restarting",
-    NodePhase.CATCH_UP: "while it was starting or catching up",  # A store may listen before it has loaded its data.
+    NodePhase.CATCH_UP: "once it had restarted to catch up",  # It may still be loading its data, or long be serving.
     NodePhase.QUORUM: "while it was rejoining to complete a majority",
 }
 FIRST_START_ADVICE = (

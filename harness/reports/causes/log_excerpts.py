@@ -98,6 +98,7 @@ class LogQuery(msgspec.Struct, frozen=True):
     keys: Sequence[str] = ()
     operations: Sequence[RecordedOperation] = ()  # for their written values
     error: str = ""  # the message with which the first node has failed
+    stopped_ns: int = 0  # when a fault last took that node down before it failed
 
     def contains_time(self, at_ns: int) -> bool:
         """Times before 0 belong to the first start."""
@@ -128,7 +129,9 @@ def select_log_lines(run: RunFiles, query: LogQuery) -> list[LogLine]:
     values = {written for operation in query.operations for written in _iter_written_values(operation)}
     lines = list(_rate_lines(_read_messages(run), query, values))
     limit = max(MIN_LINES_PER_NODE, MAX_EXCERPT_LINES // max(1, len(run.nodes)))
-    best = {line for node in run.nodes for line in _pick_best((own for own in lines if own.node == node), limit)}
+    # Of a line that every start logs, the one from the start that failed is the best.
+    ordered = sorted(lines, key=lambda line: line.node in query.nodes[:1] and line.at_ns < query.stopped_ns)
+    best = {line for node in run.nodes for line in _pick_best((own for own in ordered if own.node == node), limit)}
     words = [*(written.value for written in values), *query.keys]
     return [replace(line, text=_shorten_log_line(line.text, words)) for line in dict.fromkeys(lines) if line in best]
 

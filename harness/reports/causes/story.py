@@ -83,7 +83,11 @@ def tell_story(run: RunFiles) -> Story | None:
         opening[:0] = _describe_earlier_violation(run, incident, told, all_steps)
     further = _list_further_steps(incident, told or suspects.list_earlier()[:1], steps, all_steps)
     observations = list(list_observations(run, incident, window, told, all_steps))
-    observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in (*told[1:], *further)]
+    # The opening names the first step, but a series of steps would have a gap without it.
+    series = [*told, *further] if told and incident.symptom is Symptom.NODE_FAILURE else []
+    has_gap = any(step.fault_id == told[0].fault_id and step.start_ns < told[0].start_ns for step in series)
+    listed = [*(told if has_gap else told[1:]), *further]
+    observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in listed]
     observations += _observe_holds(rank_holds(incident, suspects, all_steps), told)
     observations.sort(key=lambda observation: observation.at_ns)
     events = [
@@ -115,6 +119,7 @@ def _observe_holds(holds: Sequence[SuspectHold], told: Sequence[FaultStep]) -> I
 def _build_log_query(
     run: RunFiles, incident: Incident, window: Window, nodes: Sequence[str], told: Sequence[FaultStep]
 ) -> LogQuery:
+    stops_ns = [step.start_ns for step in told if step.takes_nodes_down and incident.witness in step.nodes]
     return LogQuery(
         start_ns=min([window.start_ns, *(step.start_ns for step in told[:1])]),
         end_ns=window.end_ns,
@@ -122,6 +127,7 @@ def _build_log_query(
         keys=[incident.finding.key] if incident.finding and incident.finding.key else [],
         operations=[incident.update] if incident.update else list_counterexample_operations(run),
         error=incident.error,
+        stopped_ns=max(stops_ns, default=0) if incident.symptom is Symptom.NODE_FAILURE else 0,
     )
 
 

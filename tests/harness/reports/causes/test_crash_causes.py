@@ -20,7 +20,7 @@ LOST_WRITE = [
 ]
 KILL_BEFORE_SNAPSHOT = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
 POWER_CUT_AFTER_SYNC = {"phase": "leader", "method": "power cut after", "point": "sync log"}
-N2_KILLED_BEFORE_SNAPSHOT = "n2 was killed before creating `snap/*.snap` while it was starting or catching up"
+N2_KILLED_BEFORE_SNAPSHOT = "n2 was killed before creating `snap/*.snap` once it had restarted to catch up"
 
 
 def make_crash_fault(node, parameters, start, end):

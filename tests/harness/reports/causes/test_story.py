@@ -662,3 +662,14 @@ def test_wrong_response_before_the_suspect_step_is_told_first(load, seconds, is_
     earlier = {"outcome": "violation", "check": "history", "subject": "append", "at_ns": seconds * SECOND}
     run.metadata["symptoms"] = [earlier]
     assert ("workload append was already wrong" in tell_story(run).opening[0]) == is_told
+
+
+def test_series_of_crashes_is_told_with_the_last_one(load):
+    run = add_exit(load(LOST_WRITE[:2], crash("n2", 5, lost=["log"], kills=[("n2", 3)])), "n2", 6, "")
+    assert [line.partition(" s:")[0] for line in tell_story(run).events] == ["3.000", "5.000", "6.000"]
+
+
+def test_line_of_every_start_is_quoted_from_the_start_that_failed(load):
+    logs = {"n2": [(3.5, "INFO recovering"), (5.5, "INFO recovering")]}
+    run = add_exit(load(LOST_WRITE[:2], crash("n2", 5, lost=["log"], kills=[("n2", 3)]), logs=logs), "n2", 6, "")
+    assert [line.at_ns / SECOND for line in tell_story(run).quotes] == [5.5]
