@@ -62,6 +62,7 @@ Examples:
 MINIMAL_MESSAGE = (
     "1-minimal: without any one of its faults, operations, clients or nodes, it fails less often or not at all"
 )
+GROWTH_MESSAGE = "larger than the original: shrinking first adds time or load, to bring the failure back"
 EARLY_STOP_MESSAGES = {"budget": "the time limit was reached (--budget)", "interrupt": "interrupted"}
 DEFAULT_REAL_BUDGET_SECONDS = 600.0
 DEFAULT_SIMULATED_BUDGET_SECONDS = 120.0
@@ -167,6 +168,9 @@ def _print_shrink_result(result: ShrinkResult, target: Path) -> None:
     print_plain(f"{result.scenario.signature or result.scenario.failure}: {result.before} -> {result.after}")
     for number, line in enumerate(result.scenario.summary, 1):
         print_plain(f"  {number:2}  {line}")
+    has_grown = result.after.seconds > result.before.seconds or result.after.operations > result.before.operations
+    if has_grown and not is_simulated:
+        print_plain(GROWTH_MESSAGE)
     if result.ended_by:
         goal = "1-minimal" if is_simulated else "the smallest"
         print_plain(f"not known to be {goal}: {EARLY_STOP_MESSAGES[result.ended_by]}")

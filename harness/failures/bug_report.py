@@ -120,7 +120,8 @@ def _describe_failure_rate(scenario: Scenario) -> str:
     if not failed:
         return "It failed, but its failure rate is unknown."
     times = _count_replays_needed(scenario)
-    return f"It failed in {failed} of {format_count(tried, 'run')}, so {times} runs reproduce it with 99 % probability."
+    runs = format_count(tried, "run")
+    return f"It failed in {failed} of {runs}. By an estimate from that, {times} runs should reproduce it."
 
 
 def _format_replay_command(scenario: Scenario) -> str:

@@ -20,6 +20,7 @@ from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
 from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.commands.shrink import _print_shrink_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
@@ -464,3 +465,17 @@ def test_bug_report_has_a_readable_title_and_explains_its_faults(failed_run: Pat
     text = (folder / "issue.md").read_text()
     assert text.startswith("# my_store snapshots=8/8: a stale read")
     assert "asked to remove all other members" in text
+
+
+def test_output_explains_growth_and_calls_the_needed_runs_an_estimate(
+    shrink_with_fake_store: Callable[..., ShrinkResult],
+    failed_run: Path,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    result = shrink_with_fake_store(lambda _: True, 0.1)
+    folder = write_bug_report(replace(result.scenario, recurrence=(2, 2)), failed_run, tmp_path / "report")
+    assert "2 of 2 runs. By an estimate from that, 7 runs should" in (folder / "issue.md").read_text()
+    for seconds in (PLAN.seconds, 25):
+        _print_shrink_result(replace(result, after=replace(result.after, seconds=seconds)), folder)
+        assert ("larger than the original" in capsys.readouterr().out) == (seconds == 25)
