@@ -21,7 +21,7 @@ from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.faults.catalog import describe_fault, explain_fault
-from splitbrain.harness.reports.issue_text import describe_violation, list_store_versions
+from splitbrain.harness.reports.issue_text import describe_store_version, describe_violation
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import describe_failure_signature
@@ -29,7 +29,7 @@ from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
 from splitbrain.harness.util.secrets.references import describe_needed_secrets
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
-from splitbrain.harness.util.text import escape_markdown, format_count, join_with_and
+from splitbrain.harness.util.text import escape_markdown, escape_markdown_prose, format_count, join_with_and
 
 REPORT_FILE = "report.html"
 ISSUE_FILE = "issue.md"
@@ -146,13 +146,13 @@ def _write_pytest_file(folder: Path, title: str, scenario: Scenario) -> None:
 def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) -> Iterator[tuple[str, str]]:
     """Yields (label, Markdown) for the sections that say how to reproduce the violation."""
     plan = scenario.plan
-    yield "When", escape_markdown(f"{_describe_setup(scenario)}. {_describe_failure_rate(scenario)}")
+    yield "When", escape_markdown_prose(f"{_describe_setup(scenario)}. {_describe_failure_rate(scenario)}")
     if explanations := dict.fromkeys(explain_fault(fault.family, fault.kind) for fault in scenario.faults):
         yield "Faults", escape_markdown("; ".join(explanations))
     if plan.skip_adapter_check and not (run.metadata.get("trial") or {}).get("skipped"):  # Else the run says so.
         yield "Caution", ADAPTER_CHECK_SKIPPED_WARNING
     yield "Repeat", instructions
-    store = " ".join([plan.target_name, *list_store_versions(run)])
+    store = describe_store_version(plan.target_name, run)
     yield "Versions", escape_markdown(f"{store}, Splitbrain {VERSION}, {platform.platform()}")
     yield "More", f"{REPORT_FILE} shows such a run, and the test in this folder fails until the store is repaired"
 

@@ -9,7 +9,7 @@ from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.reports.overview.summary import Overview
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.rules import find_violated_rule
-from splitbrain.harness.util.text import escape_markdown, format_markdown_code
+from splitbrain.harness.util.text import escape_markdown, escape_markdown_prose, format_markdown_code
 
 MAX_LINE_LENGTH = 400
 
@@ -18,11 +18,11 @@ def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
     """Yields paragraphs of Markdown."""
     if rule := find_violated_rule(run.findings):
         yield format_section("Promised", f"{rule.statement} ({rule.source})")
-    details = [f"- {escape_markdown(line)}" for line in overview.details]
+    details = [f"- {escape_markdown_prose(line)}" for line in overview.details]
     yield "\n".join([format_section("Happened", overview.headline), *details])
     if overview.opening:
         yield format_section("Before it", " ".join(overview.opening))
-    yield from _format_list("Story", [escape_markdown(line) for line in overview.events])
+    yield from _format_list("Story", [escape_markdown_prose(line) for line in overview.events])
     yield from _format_list("Log", [format_markdown_code(line) for line in overview.log_lines])
     for crash in overview.crashes:
         yield format_section(f"Stack of {escape_markdown(crash.node)}", f"signature {compute_finding_signature(crash)}")
@@ -35,14 +35,15 @@ def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
             yield format_section(label, "; ".join(lines))
 
 
-def list_store_versions(run: RunFiles) -> list[str]:
-    entries = (run.metadata.get(name) for name in ("system", "build"))
+def describe_store_version(name: str, run: RunFiles) -> str:
+    entries = (run.metadata.get(key) for key in ("system", "build"))
     metadata = {key: value for entry in entries if isinstance(entry, dict) for key, value in entry.items()}
-    return [str(metadata[key]) for key in ("version", "revision") if metadata.get(key)]
+    version = " ".join(str(metadata[key]) for key in ("version", "revision") if metadata.get(key))
+    return version if version.lower().startswith(f"{name.lower()} ") else f"{name} {version}".rstrip()
 
 
 def format_section(label: str, text: str) -> str:
-    return f"**{label}**: {escape_markdown(text)}"
+    return f"**{label}**: {escape_markdown_prose(text)}"
 
 
 def _format_block(lines: Sequence[str]) -> str:

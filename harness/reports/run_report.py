@@ -34,7 +34,7 @@ from splitbrain.harness.reports.counterexample import (
 )
 from splitbrain.harness.reports.coverage.role_table import tabulate_fault_counts_by_node_role
 from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
-from splitbrain.harness.reports.issue_text import describe_violation, list_store_versions
+from splitbrain.harness.reports.issue_text import describe_store_version, describe_violation
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
 from splitbrain.harness.reports.overview.summary import Overview, build_overview
 from splitbrain.harness.reports.performance_summary import summarize_performance
@@ -175,7 +175,7 @@ def _build_issue_variables(run: RunFiles, overview: Overview | None) -> Template
     return {
         "title": f"{store}: {overview.headline.removeprefix('safety: ')}" if overview else store,
         "paragraphs": [Markup(paragraph) for paragraph in paragraphs],  # noqa: S704 - They are escaped.
-        "store": " ".join([store, *list_store_versions(run), *run.stored_plan.get("varied_options", ())]),
+        "store": " ".join([describe_store_version(store, run), *run.stored_plan.get("varied_options", ())]),
         "cluster_summary": _summarize_cluster(run),
     }
 

@@ -12,6 +12,8 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 # This pattern matches the characters that Markdown reads as inline markup.
 # `_` and `]` are matched only where they could be markup, so that a name such as `read_round` is not escaped.
 MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
+# A name in backticks, such as `snap/*.snap`, that can hold no HTML, link or table cell.
+QUOTED_NAME = re.compile(r"(?<![^\s(])(`[\w./* -]+`)(?![\w`])")
 
 # GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both forms.
 # It also finds `##\[error]`, because the `rich` library removes the backslash when it prints the text.
@@ -47,6 +49,13 @@ def _hex_escape_last_character(match: re.Match[str]) -> str:
 def escape_markdown(text: str) -> str:
     """Returns untrusted text as one line that Markdown shows literally, without HTML, links or table cells."""
     return MARKDOWN_MARKUP.sub(r"\\\g<0>", _collapse_to_one_line(text))
+
+
+def escape_markdown_prose(text: str) -> str:
+    """Like `escape_markdown`, but plain names in backticks stay code."""
+    parts = QUOTED_NAME.split(_collapse_to_one_line(text))
+    parts[::2] = [MARKDOWN_MARKUP.sub(r"\\\g<0>", part) for part in parts[::2]]
+    return "".join(parts)
 
 
 def format_markdown_code(text: str) -> str:
