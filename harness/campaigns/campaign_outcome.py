@@ -110,11 +110,10 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return [cell for cell, tally in pairs if self.ended and cell.count and not tally.run_count]
 
     @property
-    def starved_cells(self) -> list[Cell]:
-        """Returns the unrun cells that prevent a pass: those with guaranteed runs, or all if only regressions ran."""
-        pairs = zip(self.metadata.cells, self.results.tallies, strict=True)
-        has_run_matrix = any(tally.run_count for cell, tally in pairs if not cell.regression)
-        return [cell for cell in self.unrun_cells if cell.min_runs or not has_run_matrix]
+    def has_skipped_matrix(self) -> bool:
+        """Whether the campaign has ended before any run of its own matrix, as when regressions use up the budget."""
+        cells = [cell for cell in self.metadata.cells if cell.count and not cell.regression]
+        return 0 < len(cells) == sum(not cell.regression for cell in self.unrun_cells)
 
     @property
     def outcome(self) -> Outcome:
@@ -123,7 +122,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         outcomes += (self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count)
         if self.rises:
             outcomes.append(Outcome.VIOLATION)
-        if not self.ended or self.missing_clusters or self.starved_cells:
+        if not self.ended or self.missing_clusters or self.has_skipped_matrix:
             outcomes.append(Outcome.INCONCLUSIVE)
         return worst_outcome(outcomes)
 

@@ -116,7 +116,7 @@ class JobDispatcher:
     def _submit_and_collect_jobs(self) -> bool:
         if not self._is_stopping:
             self._fill_pool_with_jobs()
-        is_over = self._is_stopping or self._has_reached_limit() or self._is_out_of_time()
+        is_over = self._is_stopping or self._has_reached_limit()
         if is_over:
             for job in self._pool.cancel_unrunnable_jobs():
                 self._scheduler.requeue_job(job)
@@ -140,27 +140,19 @@ class JobDispatcher:
         self._next_output_at = now + max(MIN_OUTPUT_INTERVAL_SECONDS, OUTPUT_INTERVAL_FACTOR * (now - started))
 
     def _has_reached_limit(self) -> bool:
-        """Returns whether the campaign has reached its maximum number of runs or violations."""
-        campaign = self._campaign
-        return bool(
-            (campaign.runs and self._started_seed_count >= campaign.runs)
-            or (campaign.stop_after and self._results.violation_count >= campaign.stop_after)
-        )
-
-    def _is_budget_spent(self) -> bool:
-        """Returns whether only guaranteed runs may still start."""
-        committed_runs = self._started_seed_count + self._scheduler.count_owed_runs()
-        return 0 < self._campaign.runs <= committed_runs or self._is_out_of_time()
-
-    def _is_out_of_time(self) -> bool:
-        budget_seconds, results = self._metadata.budget_seconds, self._results
+        """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
+        campaign, budget_seconds, results = self._campaign, self._metadata.budget_seconds, self._results
         reserved = self._estimate_next_run_seconds()
         if self._with_experiments:
             reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
         comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
         shrink_seconds = estimate_shrink_seconds(results, self._marks, results.run_count)
         reserved += min(comparison_seconds + shrink_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
-        return bool(budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
+        return bool(
+            (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
+            or (campaign.runs and self._started_seed_count >= campaign.runs)
+            or (campaign.stop_after and self._results.violation_count >= campaign.stop_after)
+        )
 
     def _estimate_next_run_seconds(self) -> float:
         """Returns 0 while a cell lacks its least number of runs, which matter more than ending in time."""
@@ -217,10 +209,7 @@ class JobDispatcher:
             if not self._pool.has_capacity_for(self._priority_jobs[0]):
                 return
             self._submit_job(self._priority_jobs.pop(0))
-        while not self._has_reached_limit():
-            job = self._scheduler.take_next_job(self._pool.lacks_cluster, only_guaranteed=self._is_budget_spent())
-            if job is None:
-                return
+        while not self._has_reached_limit() and (job := self._scheduler.take_next_job(self._pool.lacks_cluster)):
             if not self._pool.has_capacity_for(job):
                 self._scheduler.requeue_job(job)
                 return

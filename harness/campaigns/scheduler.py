@@ -5,7 +5,7 @@ Without a time budget, the configurations take turns, so that a campaign that st
 With a budget, each configuration first gets its minimum number of runs. The time is then divided among the
 configurations according to their weights. A configuration also stops if it has used up a time limit of its own.
 
-Some runs are *guaranteed*, and start even when the time is up: a configuration's minimum, and one of each regression.
+Regressions begin each turn, since they are the first cells. All their runs are their minimum.
 """
 
 from __future__ import annotations
@@ -43,12 +43,10 @@ class Scheduler:
         self._finished_job_count[result.cell] += 1
         self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
 
-    def take_next_job(self, lacks_cluster: Callable[[str], bool], *, only_guaranteed: bool) -> Job | None:
+    def take_next_job(self, lacks_cluster: Callable[[str], bool]) -> Job | None:
         """Returns the next job to run, or None if no job is left that the workers can run."""
         missing_clusters = self.find_missing_clusters(lacks_cluster)
         candidates = [i for i in self.find_unfinished_cells() if self._cells[i].plan.cluster not in missing_clusters]
-        if only_guaranteed:
-            candidates = [index for index in candidates if self._count_owed_runs_of_cell(index)]
         if not candidates:
             return None
         index = min(candidates, key=self._compute_cell_priority)
@@ -70,15 +68,6 @@ class Scheduler:
         self._assigned_job_numbers[job.cell].discard(job.number)
         self._next_job_number[job.cell] = min(self._next_job_number[job.cell], job.number)
 
-    def count_owed_runs(self) -> int:
-        """Counts the guaranteed runs that have not started."""
-        return sum(map(self._count_owed_runs_of_cell, self.find_unfinished_cells()))
-
-    def _count_owed_runs_of_cell(self, index: int) -> int:
-        cell = self._cells[index]
-        guaranteed = 1 if cell.regression else min(cell.min_runs, cell.count)
-        return max(0, guaranteed - len(self._assigned_job_numbers[index]) * cell.seeds_per_job)
-
     def _has_jobs_left(self, index: int) -> bool:
         cell = self._cells[index]
         while self._next_job_number[index] in self._assigned_job_numbers[index]:
@@ -91,15 +80,13 @@ class Scheduler:
         return self._next_job_number[index] < cell.job_count
 
     def _compute_cell_priority(self, index: int) -> tuple[int, float, int]:
-        """Returns a configuration's priority as a sort key. The lowest key runs next; regression tests come first."""
+        """Returns a configuration's priority as a sort key. The lowest key runs next."""
         cell, assigned_jobs = self._cells[index], len(self._assigned_job_numbers[index])
-        if cell.regression:
-            return 0, assigned_jobs, index
         has_time_budget = self._has_time_budget or cell.budget_seconds
         if not has_time_budget or assigned_jobs * cell.seeds_per_job < cell.min_runs:
-            return 1, assigned_jobs, index
+            return 0, assigned_jobs, index
         # The configuration that has used the least time, relative to its weight, goes next.
-        return 2, self._estimate_spent_seconds(index) / cell.weight, index
+        return 1, self._estimate_spent_seconds(index) / cell.weight, index
 
     def _estimate_spent_seconds(self, index: int) -> float:
         """Estimates the total run time of a configuration's jobs, including those that are still running.

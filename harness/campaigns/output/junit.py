@@ -58,10 +58,10 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
             yield from _generate_test_case_per_run(report, cell_index)
         elif report.results.tallies[cell_index].run_count:
             yield _make_test_case_for_whole_cell(report, cell_index)
-    starved_cells = report.starved_cells
+    has_skipped_matrix = report.has_skipped_matrix
     for cell in report.unrun_cells:
         case = _make_test_case(report, cell, _describe_seeds(cell), 0)
-        if cell in starved_cells:
+        if has_skipped_matrix:
             _add_outcome_element(case, Outcome.INCONCLUSIVE, ["not run"], is_known=False)
         else:
             ET.SubElement(case, "skipped", message="not run")

@@ -81,8 +81,8 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
     unjudged = report.results.run_count - sum(tally.judged_runs.total() for tally in report.results.tallies)
     if unjudged > sum(report.tolerated_runs.values()):
         sentences.append(f"{format_count(unjudged, 'run')} had no verdict.")
-    if starved := report.starved_cells:
-        sentences.append(f"{format_count(len(starved), 'combination')} had no run.")
+    if unrun := report.unrun_cells:
+        sentences.append(f"{format_count(len(unrun), 'combination')} had no run.")
     return " ".join(sentences) or "Nothing failed."
 
 

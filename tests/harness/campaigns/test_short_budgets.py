@@ -27,22 +27,21 @@ def run_night(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "least, budget, run_counts, outcome",
     [
-        (2, {"time": "10s"}, [1, 1, 2, 2], "pass"),
-        (1, {"time": "50s"}, [2, 2, 1, 1], "pass"),
-        (2, {"runs": 7}, [2, 1, 2, 2], "pass"),
-        (1, {"runs": 3}, [1, 1, 1, 0], "inconclusive"),
-        (0, {"time": "10s"}, [1, 1, 0, 0], "inconclusive"),
-        (0, {"runs": 21}, [10, 10, 1, 0], "pass"),
+        (1, {"time": "50s"}, [1, 1, 1, 1], "pass"),
+        (2, {"runs": 11}, [3, 3, 3, 2], "pass"),
+        (1, {"runs": 3}, [1, 1, 1, 0], "pass"),
+        (1, {"time": "10s"}, [1, 0, 0, 0], "inconclusive"),
+        (0, {"time": "50s"}, [2, 2, 0, 0], "inconclusive"),
     ],
 )
-def test_regressions_do_not_take_the_guaranteed_runs(run_night, least, budget, run_counts, outcome):
+def test_regressions_take_turns_with_the_matrix(run_night, least, budget, run_counts, outcome):
     report = run_night(least, **budget)
     assert ([tally.run_count for tally in report.results.tallies], report.outcome) == (run_counts, outcome)
-    assert ("had no run" in (report.folder / "summary.md").read_text()) == (outcome != "pass")
+    assert ("had no run" in (report.folder / "summary.md").read_text()) == (0 in run_counts)
 
 
 @pytest.mark.parametrize("seeds", ["fresh", "1..3"])
-@pytest.mark.parametrize("runs, tags", [(2, ["error", "error"]), (21, ["skipped"])])
+@pytest.mark.parametrize("runs, tags", [(2, ["error", "error"]), (3, ["skipped"])])
 def test_junit_has_the_combinations_without_a_run(run_night, seeds, runs, tags):
     suite = ET.parse(run_night(0, seeds, runs=runs).folder / "junit.xml")  # noqa: S314 - The test has written it.
     assert [element.tag for element in suite.findall(".//testcase/*")] == tags
