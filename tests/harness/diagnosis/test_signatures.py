@@ -43,3 +43,11 @@ def test_anomalies_get_one_signature_each_with_the_most_severe_first() -> None:
     lost = msgspec.structs.replace(STALE, rule="lost-update", part="", subject="append")
     assert compute_violation_signatures([STALE, lost, STALE]) == ("lost-update", "stale-read/follower")
     assert compute_violation_signatures([Finding("inconclusive", "requirement"), Finding("violation", "control")]) == ()
+
+
+@pytest.mark.parametrize(
+    "cause, effect", [("one-vote-a-term", "leader-completeness"), ("leader-completeness", "state-machine-safety")]
+)
+def test_invariant_nearest_to_the_mistake_gives_the_signature_in_any_order(cause: str, effect: str) -> None:
+    findings = [Finding("violation", "invariant", rule) for rule in (cause, effect)]
+    assert compute_violation_signatures(findings) == compute_violation_signatures(findings[::-1]) == (cause,)

@@ -85,6 +85,7 @@ def test_symptom_records_its_cause_and_link(cause: str, effect: str, link: Link)
         "lost-update n1 a 9-11, lock-held-by-two n2 b 12-13",
         "update-happened-twice n1 a 9-11, stale-or-lost n2 b 9-61",
         "lost-update n1 a 9-11, stale-or-lost n1 a 29-31",
+        "stale-or-lost n1 a 1-5, wrong-refusal n2 a 3-4",
         "lost-update n1 a 1-11, value-replaced-twice n1 a 1-2",
         "lost-update n1 a 1-11, lost-update n1 a 1-2",
         "lost-update n1 a 1-61, updates-diverged n2 b 9-11",
@@ -119,6 +120,24 @@ def test_failed_update_explains_only_the_revisions_of_the_node_that_refused_it(e
     failed = replace(parse_finding("refused-update-happened n2 a 4-5"), proof=(0,))
     findings = [failed, parse_finding(f"{effect} b 7-8")]
     assert len(separate_symptoms(findings, replace(FACTS, responders={0: "n1"}))[0]) == count
+
+
+def test_violations_without_keys_do_not_share_a_key() -> None:
+    findings = [replace(parse_finding(text), key="") for text in ("lost n1 - 1-5", "wrong-refusal n2 - 3-4")]
+    assert separate_symptoms(findings, FACTS) == (findings, [])
+
+
+@pytest.mark.parametrize("window, count", [("9-11", 2), ("29-31", 1)])
+def test_loss_of_an_unknown_update_explains_only_its_last_upheaval(window: str, count: int) -> None:
+    loss = replace(parse_finding("lost n1 a 0-35"), is_update_unknown=True)
+    assert len(separate_symptoms([loss, parse_finding(f"key-omitted n2 b {window}")], FACTS)[0]) == count
+
+
+@pytest.mark.parametrize("update_index, count", [(None, 1), (0, 2)])
+def test_divergence_explains_both_nodes_only_if_either_may_be_wrong(update_index: int | None, count: int) -> None:
+    divergence = replace(parse_finding("updates-diverged n1 a 4-5"), proof=(0,), update_index=update_index)
+    findings = [divergence, parse_finding("key-omitted n2 b 20-21")]
+    assert len(separate_symptoms(findings, replace(FACTS, responders={0: "n2"}))[0]) == count
 
 
 def test_one_occurrence_without_a_link_is_reported() -> None:
