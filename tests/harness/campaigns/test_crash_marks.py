@@ -10,11 +10,12 @@ from splitbrain.harness.campaigns.regressions import save_failure_as_regression_
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Match, identify
-from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
+from splitbrain.harness.outcome import Check, Outcome
 from tests.support.harness.crash_logs.recorder import HERE, read_logs
 from tests.support.harness.fake_campaign import make_result_with_findings, run_campaign_with_findings
 from tests.support.harness.scripted_run import capture_stack, judge_crash
@@ -68,6 +69,14 @@ def test_old_mark_covers_what_it_covered_and_warns_of_several_crashes(tmp_path, 
         assert ("2 different crashes" in capsys.readouterr().out) == (finding is other)
     write_old_mark(tmp_path, FORMER_SIGNATURES[name], f'{more}status = "fixed"\n')
     assert run_night(tmp_path, other) == ["back"]
+
+
+@pytest.mark.parametrize("cuts", [("no start", "no start # is"), ("no start # is", "no start")])
+def test_old_mark_that_matches_one_run_covers_the_same_error_in_the_others(tmp_path, cuts):
+    """Releases before 1.0 cut an error at a place that depended on the length of its paths."""
+    crash = Finding(Outcome.VIOLATION, Check.EXIT, part="no start # is empty", evidence="n1 exited")
+    write_old_mark(tmp_path, "exit/no start")
+    assert run_night(tmp_path, *(replace(crash, earlier_error=cut) for cut in cuts)) == ["known"]
 
 
 def test_one_crash_under_an_old_mark_can_be_marked_as_fixed(tmp_path):
