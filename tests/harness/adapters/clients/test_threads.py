@@ -9,7 +9,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
@@ -36,6 +36,7 @@ from splitbrain.harness.adapters.clients.threads import (
     ClientGroup,
     time_out_overdue_operations_and_calls,
 )
+from splitbrain.harness.adapters.watch_api import Change
 from splitbrain.harness.cluster import Completion, OperationRequest
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.util.units import SECOND
@@ -339,11 +340,39 @@ def test_a_client_follows_a_redirect_without_backing_off(monkeypatch: pytest.Mon
     assert ([attempt.node for attempt in completion.attempts], completion.waited_ns) == (["n1", "n3"], 0)
 
 
+def test_a_watch_returns_the_events_of_its_stream() -> None:
+    class Feed(System):
+        def watch_changes(self, node: Node, prefix: str, revision: int) -> Iterator[Change]:
+            yield Change(3, "k", "7")
+
+    request = make_request(1, "k", f="watch-changes", value={"watcher": 0, "until": 3})
+    (completion,) = run_in_sequence(Feed(), [request])
+    assert [attempt.body["value"]["events"] for attempt in completion.attempts] == [[[3, "k", 7]]]
+
+
 def test_an_address_that_several_nodes_share_resolves_to_none() -> None:
     group = ClientGroup(System(), [replace(node, port=node.number) for node in NODES], "n1", print)
     assert group.resolve_node("127.0.0.1:2") == "n2"
     for address in ("127.0.0.1", "127.0.0.1:9", "", "n4"):
         assert group.resolve_node(address) is None
+
+
+@pytest.mark.parametrize(
+    "redirect, leader, excluded, expected",
+    [
+        (None, None, {"n2"}, "n3"),
+        (None, None, {"n2", "n3"}, "n1"),
+        (None, None, {"n1", "n2", "n3"}, None),
+        (None, "n1", {"n2"}, "n1"),
+        ("n1", "n3", {"n2"}, "n1"),
+    ],
+)
+def test_a_retry_prefers_the_redirect_then_the_leader_and_then_the_next_node(
+    redirect: str | None, leader: str | None, excluded: set[str], expected: str | None
+) -> None:
+    group = ClientGroup(System(), NODES, "n2", print)
+    group.leader = leader
+    assert group.choose_next_node("n2", redirect, excluded) == expected
 
 
 def test_a_client_backs_off_only_after_every_node_has_refused() -> None:
