@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checker import Verdict, check
+from splitbrain.checker import History, Verdict, check
 from splitbrain.harness.analysis import history_findings
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
@@ -20,6 +20,8 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.storage.file_damage import REFUSED_START
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.invariants import InvariantWorkload, Read, Update
+from splitbrain.workloads.workload import Workload
 
 
 def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
@@ -321,3 +323,23 @@ def test_follower_that_reads_locally_explains_why_the_leader_is_behind_it(first,
     log.history[7]["type"] = "info"
     log.elections, log.completed = [(-SECOND, "n1", 1)], True
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature}
+
+
+def require_no_owner(owner: str) -> None:
+    assert not owner, f"{owner} holds the lock"
+
+
+def require_no_owner_without_template(owner: str) -> None:
+    message = f"{owner} holds the lock"
+    if owner:
+        raise AssertionError(message)
+
+
+@pytest.mark.parametrize("invariant, owner", [(require_no_owner, "alice"), (require_no_owner_without_template, "17")])
+def test_signature_of_a_broken_invariant_is_its_message_without_the_values(invariant: Any, owner: str) -> None:
+    workload = Workload.from_invariants(InvariantWorkload("owners", Update("take"), Read("owner", invariant=invariant)))
+    read = {"process": 0, "f": "owner", "key": "a"}
+    history = History.from_events([read | {"type": "invoke", "value": None}, read | {"type": "ok", "value": owner}])
+    verdict = check(history, workload.judge())
+    findings = history_findings.convert_verdict_to_findings(create_empty_run_log(Plan(), ()), "owners", verdict)
+    assert compute_violation_signatures(list(findings)) == ("broken-invariant/# holds the lock",)

@@ -359,6 +359,10 @@ LEGAL_CASES: dict[str, NodeEvents] = {
         ("n3", durable_event(1, "", 4, "xx")),
         ("n3", start_event(1, "", 2, 1, "bb", snapshot=2)),
     ),
+    "a compaction keeps entries that the snapshot covers": (
+        ("n1", start_event(1, "n1", 2, 1, "bb", snapshot=2)),
+        ("n1", compaction_event(1)),
+    ),
     "a log is compacted after its snapshot is durable": (
         ("n1", snapshot_event("taken", 2, "bb")),
         ("n1", compaction_event(2)),
