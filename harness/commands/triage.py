@@ -203,9 +203,15 @@ def _mark_groups(
     fixed = _select_ids(dict.fromkeys([*groups_by_id, *entry_ids.values()]), fixed_ids, TriageStatus.FIXED)
     if conflicts := [group_id for group_id in known if group_id in fixed]:
         raise UsageError(f"{conflicts[0]} cannot be both known and fixed: give it to one of --known and --fixed")
-    for position, entry_id in entry_ids.items():
-        if entry_id in fixed:
-            marker.mark_entry_as_fixed(position)
+    for group_id in fixed:
+        positions = [position for position, entry_id in entry_ids.items() if entry_id == group_id]
+        if len(positions) > 1:
+            raise UsageError(
+                f"--fixed: {len(positions)} marks have the id {group_id}, and no stored night says which one you mean:"
+                ' set its `status` to "fixed" in the file of known failures'
+            )
+        if positions:
+            marker.mark_entry_as_fixed(positions[0])
     for group in groups_by_id.values():
         if group.id in fixed:
             marker.mark_group(group, TriageStatus.FIXED, is_named=False)

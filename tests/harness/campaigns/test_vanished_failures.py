@@ -4,8 +4,9 @@ import shutil
 
 import pytest
 
-from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, run_campaign_with_findings
 
@@ -38,3 +39,17 @@ def test_refusal_says_which_failures_can_be_marked(tmp_path):
         triage(tmp_path, known_=group.id)
     with pytest.raises(UsageError, match="names no failure"):
         triage(tmp_path, fixed="all")
+
+
+def test_several_marks_of_a_vanished_failure_stay_as_they_are(tmp_path):
+    red = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
+    triage(tmp_path, known_="all")
+    run_campaign_with_findings(tmp_path, [])
+    shutil.rmtree(red.folder)
+    file = tmp_path / "known.toml"
+    (entry,) = read_known_failures(file)
+    write_known_failures(file, [entry.with_conditions(ConditionSet(faults=(name,))) for name in ("kill", "pause")])
+    before = file.read_text()
+    with pytest.raises(UsageError, match="2 marks have the id"):
+        triage(tmp_path, fixed=red.groups[0].id)
+    assert file.read_text() == before
