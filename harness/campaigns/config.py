@@ -92,7 +92,7 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     scenario: tuple[ScenarioEntry, ...] = ()
     time: str = ""  # The time budget, such as "6h". Without one, the campaign runs all of its seeds.
     runs: NonNegativeInt = 0  # The campaign stops after this many runs. 0 means no limit.
-    regressions: str = ""  # The path of a file with regression tests, which run before all other tests.
+    regressions: str = ""  # The path of a file with regression tests, which begin each turn.
     known: str = "known.toml"  # The path of the list of known failures, relative to the campaign's file.
     retries: NonNegativeInt = 0  # A run with an infrastructure error is retried up to this many times.
     timeout: str = ""  # A run is killed after this duration. By default, the timeout depends on the run's length.

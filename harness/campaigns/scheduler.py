@@ -1,11 +1,10 @@
 """Chooses which configuration in a campaign's test matrix runs next. The code calls a configuration a cell.
 
-Without a time budget, the configurations take turns, so that a campaign that stops early has still tried each of them.
+First the configurations take turns until each has its minimum number of runs, so that a campaign that stops early has
+still tried each of them. Regressions begin each turn, and all their runs are their minimum.
 
-With a budget, each configuration first gets its minimum number of runs. The time is then divided among the
-configurations according to their weights. A configuration also stops if it has used up a time limit of its own.
-
-Regressions begin each turn, since they are the first cells. All their runs are their minimum.
+A time budget is then divided according to the weights; without one, the turns go on. A configuration also stops if it
+has used up a time limit of its own.
 """
 
 from __future__ import annotations
@@ -82,11 +81,12 @@ class Scheduler:
     def _compute_cell_priority(self, index: int) -> tuple[int, float, int]:
         """Returns a configuration's priority as a sort key. The lowest key runs next."""
         cell, assigned_jobs = self._cells[index], len(self._assigned_job_numbers[index])
-        has_time_budget = self._has_time_budget or cell.budget_seconds
-        if not has_time_budget or assigned_jobs * cell.seeds_per_job < cell.min_runs:
+        if assigned_jobs * cell.seeds_per_job < cell.min_runs:
             return 0, assigned_jobs, index
+        if not (self._has_time_budget or cell.budget_seconds):
+            return 1, assigned_jobs, index
         # The configuration that has used the least time, relative to its weight, goes next.
-        return 1, self._estimate_spent_seconds(index) / cell.weight, index
+        return 2, self._estimate_spent_seconds(index) / cell.weight, index
 
     def _estimate_spent_seconds(self, index: int) -> float:
         """Estimates the total run time of a configuration's jobs, including those that are still running.

@@ -162,6 +162,7 @@ def _print_campaign_json(
             "new_symptoms": list_new_symptoms(report),
             "seeds": report.results.run_count,
             "tolerated": sum(report.tolerated_runs.values()),
+            "not_run": [format_campaign_configuration_label(cell.plan) for cell in report.unrun_cells],
             "runs": report.results.records,
             "compared": report.compared,
             "store": uploaded_to,

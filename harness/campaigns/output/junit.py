@@ -60,7 +60,7 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
             yield _make_test_case_for_whole_cell(report, cell_index)
     has_skipped_matrix = report.has_skipped_matrix
     for cell in report.unrun_cells:
-        case = _make_test_case(report, cell, _describe_seeds(cell), 0)
+        case = _make_test_case(report, cell, "not run", 0)
         if has_skipped_matrix:
             _add_outcome_element(case, Outcome.INCONCLUSIVE, ["not run"], is_known=False)
         else:
@@ -117,13 +117,10 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     for bucket in report.results.buckets.values():
         if bucket.cell == cell_index and bucket.example.command:
             lines.append(f"again: {bucket.example.command}")
-    case = _make_test_case(report, cell, _describe_seeds(cell), tally.wall_seconds)
+    seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
+    case = _make_test_case(report, cell, seeds, tally.wall_seconds)
     _add_outcome_element(case, outcome, lines, is_known=outcome == Outcome.PASS and bool(known_signatures))
     return case
-
-
-def _describe_seeds(cell: Cell) -> str:
-    return "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
 
 
 def _add_differences(report: CampaignReport, message: str, sightings: Iterable[TargetSighting]) -> str:

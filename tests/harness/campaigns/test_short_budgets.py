@@ -28,7 +28,7 @@ def run_night(tmp_path, monkeypatch):
     "least, budget, run_counts, outcome",
     [
         (1, {"time": "50s"}, [1, 1, 1, 1], "pass"),
-        (2, {"runs": 11}, [3, 3, 3, 2], "pass"),
+        (2, {"runs": 11}, [4, 3, 2, 2], "pass"),
         (1, {"runs": 3}, [1, 1, 1, 0], "pass"),
         (1, {"time": "10s"}, [1, 0, 0, 0], "inconclusive"),
         (0, {"time": "50s"}, [2, 2, 0, 0], "inconclusive"),
@@ -43,7 +43,7 @@ def test_regressions_take_turns_with_the_matrix(run_night, least, budget, run_co
 @pytest.mark.parametrize("seeds", ["fresh", "1..3"])
 @pytest.mark.parametrize("runs, tags", [(2, ["error", "error"]), (3, ["skipped"])])
 def test_junit_has_the_combinations_without_a_run(run_night, seeds, runs, tags):
-    suite = ET.parse(run_night(0, seeds, runs=runs).folder / "junit.xml")  # noqa: S314 - The test has written it.
+    suite = ET.parse(run_night(1, seeds, runs=runs).folder / "junit.xml")  # noqa: S314 - The test has written it.
     assert [element.tag for element in suite.findall(".//testcase/*")] == tags
 
 
