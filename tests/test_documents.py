@@ -25,7 +25,7 @@ from tests.support.document_runner import (
 )
 from tests.support.document_steps import CODE_BLOCK, PAGES, Command, list_commands
 
-FAST_COMMAND = re.compile(r"\./splitbrain (list|(check|convert|report|show) results/sample)")
+FAST_COMMAND = re.compile(r"\./splitbrain (list|doctor|(check|convert|report|show) results/sample)")
 MAX_COLUMNS = 120
 
 

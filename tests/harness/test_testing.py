@@ -74,9 +74,8 @@ def test_invoke_still_works_under_its_earlier_name_ask(tmp_path: Path) -> None:
         assert cluster.invoke("read", "x", node="n1", seconds=30) == 1
 
 
-@pytest.mark.thorough
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", ["0", "2"], ids=["alone", "xdist"])
+@pytest.mark.parametrize("workers", ["0", pytest.param("2", marks=pytest.mark.thorough)], ids=["alone", "xdist"])
 def test_plugin_works_in_a_users_project(tmp_path: Path, workers: str) -> None:
     copy_example_store(tmp_path)
     (tmp_path / "test_theirs.py").write_text(USERS_TEST_FILE, encoding="utf-8")

@@ -58,7 +58,6 @@ def test_doctor_names_the_remedy_for_each_lost_fault():
     assert "docker cluster" in lost or "networkingMode=nat" in lost["docker request"]
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("is_effective", [True, False])
 def test_doctor_really_cuts_the_power(monkeypatch, is_effective):
     if not is_effective:

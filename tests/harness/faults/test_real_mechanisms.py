@@ -1,5 +1,6 @@
 """Tests that each fault type takes effect and heals on real nodes, without the cost of a whole run for each."""
 
+import time
 from contextlib import closing
 
 import pytest
@@ -11,12 +12,20 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from tests.support.harness.installed_stores import skip_unless_installed
-from tests.support.harness.local_clusters import ClusterObserver, eventually, make_write_request, open_cluster_in
+from tests.support.harness.local_clusters import (
+    INTERMEDIATE_PHASES,
+    TIMEOUT_SECONDS,
+    ClusterObserver,
+    eventually,
+    make_write_request,
+    open_cluster_in,
+)
 
 pytestmark = pytest.mark.slow
 
 # A compound fault needs a run, which compound/test_sick_leaders.py makes.
 BUILTIN_STORE_TYPES = [name for name in SCHEDULABLE_TYPES if name not in {"hold", "compound"}]
+PENDING_PHASES = {FaultPhase.REQUESTED, FaultPhase.INSTALLED}
 VARIANTS = {"restart": "restart:rolling"}  # The other restarts report their effect only when they are healed.
 
 
@@ -34,16 +43,13 @@ def can_all_clients_write(observer):
 
 def try_fault(observer, fault):
     """Returns whether the fault has taken effect. If so, it must also heal."""
-
-    def has_result():
-        can_all_clients_write(observer)  # Many faults need requests to act on.
-        return not {FaultPhase.REQUESTED, FaultPhase.INSTALLED}.issuperset(observer.phases(fault))
-
+    since = len(observer.reports)
     observer.inject(fault)
-    try:
-        eventually(has_result, f"the effect of {fault}")
-    finally:
-        observer.heal(fault)
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while PENDING_PHASES.issuperset(observer.phases(fault)) and time.monotonic() < deadline:
+        can_all_clients_write(observer)  # Many faults need requests to act on.
+    observer.heal(fault)
+    observer.await_report(lambda _: not INTERMEDIATE_PHASES.issuperset(observer.phases(fault)), since)
     if has_taken_effect := FaultPhase.TOOK_EFFECT in observer.phases(fault):
         observer.await_phase(fault, FaultPhase.HEAL_CONFIRMED)
     eventually(lambda: can_all_clients_write(observer), "writes after the fault")
@@ -63,6 +69,7 @@ def assert_takes_effect_and_heals(observer, fault_type):
 
 @pytest.mark.parametrize("fault_type", BUILTIN_STORE_TYPES)
 def test_fault_of_the_builtin_store(observer, fault_type):
+    observer.restore_cluster()
     assert_takes_effect_and_heals(observer, fault_type)
 
 

@@ -25,6 +25,7 @@ from splitbrain.harness.adapters.api import (
     OutcomeUnknown,
     RolledBack,
     System,
+    close_http_connection,
     http_request,
     record_socket_connect_address,
 )
@@ -469,6 +470,7 @@ def test_a_response_in_two_parts_is_not_slowed_by_a_delayed_ack() -> None:
             for _ in range(20):
                 http_request(node, "GET", "/")
                 times.append(time.monotonic())
+            close_http_connection(node)
             server.shutdown()
         return min(later - earlier for earlier, later in itertools.pairwise(times[5:]))
 

@@ -210,8 +210,11 @@ def test_interrupt_keeps_the_run_in_progress(tmp_path: Path, monkeypatch: pytest
         assert [result.record.seed for result in wait_for_all_results(pool)] == [1]
 
 
-def test_zip_of_the_source_tree_is_reproducible() -> None:
-    assert zip_source_tree() == zip_source_tree()
+def test_zip_of_the_source_tree_is_reproducible(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = zip_source_tree()
+    with monkeypatch.context() as patch:
+        patch.setattr("time.time", lambda: 1e9)
+        assert zip_source_tree() == first
 
 
 @pytest.mark.slow

@@ -148,7 +148,6 @@ def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_
     assert "no data was at stake" in result.reasons[0]
 
 
-@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "is_leader, outcome, signatures",
