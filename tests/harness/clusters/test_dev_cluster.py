@@ -332,7 +332,6 @@ def test_slow_node_is_reported_as_not_ready_instead_of_failed(
     assert "n1 was not ready in 0 s" in capsys.readouterr().err
 
 
-@pytest.mark.thorough
 def test_node_exit_is_printed_and_ctrl_c_stops_the_cluster_and_cleans_up(kv: RunKv, cluster: RunningDevCluster) -> None:
     statuses = json.loads(kv("status", "--json").out)
     os.kill(statuses["n1"]["pid"], signal.SIGKILL)

@@ -296,7 +296,7 @@ def test_adapter_without_an_image_runs_host_programs_that_faults_reach(tmp_path)
         assert observer.run_request(make_read_request("n2", 2.0)).attempts[0].body == {"value": 7}
         pause, partition = make_fault("pause", "pause", "n3"), make_fault("partition", "isolate-one")
         observer.inject_and_await_effect(pause)
-        assert read_child_states(cluster.nodes["n3"].pid) == ["T"]
+        assert read_child_states(cluster.nodes["n3"].pid) in (["T"], ["t"])  # "t" under the tracer of crashes
         observer.heal_and_await_recovery(pause)
         eventually(lambda: read_child_states(cluster.nodes["n3"].pid) == ["S"], "the child process has resumed")
         observer.inject_and_await_effect(partition)
