@@ -18,7 +18,7 @@ from tests.support.checker.fuzz_oracles import DAMAGE_RATES, draw_sample
 from tests.support.checker.naive_checkers import REFERENCE_CHECKERS
 from tests.support.checker.transaction_histories import concurrent_history
 from tests.support.harness.anomalous_store import AnomalousStore, Anomaly, Clients
-from tests.support.sampling import tiered_params
+from tests.support.sampling import REPETITION, tiered_params
 
 SYNONYMS = {"cas-register", "pn-counter"}
 CALLS = {
@@ -58,7 +58,7 @@ def iter_violations(name: str) -> Iterator[tuple[History, Model, Verdict]]:
             yield history, model, verdict
 
 
-@pytest.mark.parametrize("count", tiered_params([3, 100], gate=[3]))
+@pytest.mark.parametrize("count", [*tiered_params([3, 30], gate=[3]), pytest.param(100, marks=REPETITION)])
 @pytest.mark.parametrize("name", sorted(MODELS.keys() - SYNONYMS))
 def test_sufficient_counterexample_is_invalid_alone(name: str, count: int) -> None:
     sufficient_count = 0

@@ -15,7 +15,7 @@ from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.models.revisions.version_examples import pick_examples
 from splitbrain.checker.models.revisions.version_fields import VersionLayout
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events
-from tests.support.sampling import scaled_count
+from tests.support.sampling import REPETITION, scaled_count
 
 Call = tuple[Event, Event]
 REFUSED = {"type": "fail", "error": "412 Precondition Failed"}
@@ -383,7 +383,9 @@ def test_a_long_history_with_timeouts_needs_only_the_replay(field: str) -> None:
     assert (verdict.verdict, verdict.way) == ("valid", "replay")
 
 
-@pytest.mark.parametrize("seeds", [20, pytest.param(2000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "seeds", [20, pytest.param(300, marks=pytest.mark.thorough), pytest.param(2000, marks=REPETITION)]
+)
 def test_the_replay_changes_no_verdict(seeds: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def decide(history: History, init: Any, min_ops: int) -> tuple[Any, ...]:
         monkeypatch.setattr("splitbrain.checker.models.revisions.versioned._MIN_OPS_TO_REPLAY", min_ops)

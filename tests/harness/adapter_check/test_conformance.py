@@ -138,7 +138,7 @@ def test_a_wrong_adapter_is_caught_by_the_step_for_its_mistake(name: str) -> Non
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=REPETITION if name in DEFINITE_MISTAKES else ()) for name in ALL_MISTAKES]
+    "name", [pytest.param(name, marks=() if name in VARIANT_MISTAKES else REPETITION) for name in ALL_MISTAKES]
 )
 def test_a_wrong_adapter_is_caught_by_the_whole_check(name: str) -> None:
     if "Etcd" in name:

@@ -22,6 +22,7 @@ from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient,
 from tests.support.harness import file_calls
 from tests.support.harness.file_call_sequences import INITIAL_CELLS, PATHS, CallSequence, FileState
 from tests.support.harness.file_calls import CELL_BYTES, XATTR
+from tests.support.sampling import REPETITION
 
 pytestmark = pytest.mark.skipif(mmap.PAGESIZE != 4096, reason="the sequences assume pages of 4 KiB")
 
@@ -155,7 +156,10 @@ def classify_losses(before: Files, after: Files) -> set[tuple[str, str]]:
     "numbers",
     [
         range(3),
-        *(pytest.param(range(start, start + 250), marks=pytest.mark.thorough) for start in range(0, 1000, 250)),
+        *(
+            pytest.param(range(start, start + 250), marks=REPETITION if start else pytest.mark.thorough)
+            for start in range(0, 1000, 250)
+        ),
     ],
     ids=lambda numbers: f"{numbers[0]}-{numbers[-1]}",
 )

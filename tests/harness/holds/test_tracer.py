@@ -24,6 +24,7 @@ from splitbrain.harness.process.faketime import ClockBusyError, ProcessClocks
 from splitbrain.harness.process.tree import have_all_stopped
 from splitbrain.harness.stacks.ptrace import CONT, INTERRUPT, read_status, send_request
 from tests.support.harness.real_time_polling import wait_until
+from tests.support.sampling import REPETITION
 
 PTRACE_SETSIGMASK = 0x420B
 
@@ -269,7 +270,7 @@ def test_reasons_why_holds_are_unsupported(program: Program, tmp_path: Path) -> 
 
 @pytest.mark.thorough
 @pytest.mark.slow
-@pytest.mark.parametrize("rounds", [30, 1500])
+@pytest.mark.parametrize("rounds", [100, pytest.param(1500, marks=REPETITION)])
 def test_program_survives_attaching_and_detaching_while_threads_come_and_go(program: Program, rounds: int) -> None:
     rng = Random(1)
     program.ask("churn")

@@ -15,7 +15,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.simenv.host import StepObserver
-from tests.support.sampling import scaled_count, seeds
+from tests.support.sampling import REPETITION, scaled_count, seeds
 
 EventFields = dict[str, object]
 NodeEvents = tuple[tuple[str, EventFields], ...]
@@ -490,13 +490,14 @@ def check_events_of_chaos_run(seed: int, build: str, observer: StepObserver | No
 
 
 @pytest.mark.thorough
-def test_event_logs_of_correct_nodes_have_no_findings_under_chaos() -> None:
+@pytest.mark.parametrize("seed_count", [40, pytest.param(200, marks=REPETITION)])
+def test_event_logs_of_correct_nodes_have_no_findings_under_chaos(seed_count: int) -> None:
     event_count = 0
-    for seed in seeds(1, 201):
+    for seed in seeds(1, seed_count + 1):
         result, _ = check_events_of_chaos_run(seed, "current")
         assert result.findings == [], seed
         event_count += result.lines
-    assert event_count > scaled_count(100_000)
+    assert event_count > scaled_count(500 * seed_count)
 
 
 @pytest.mark.slow
