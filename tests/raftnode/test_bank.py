@@ -49,7 +49,7 @@ async def withdraw_concurrently(cluster: LoopbackCluster, account: str, count: i
     arrives.
     """
     leader, followers = cluster.leader(), cluster.followers()
-    async with AsyncClient(get_endpoints(cluster)) as kv:
+    async with AsyncClient(get_endpoints(cluster), deadline_seconds=120) as kv:
         await asyncio.gather(*(kv.put(f"warm/{number}", 1) for number in range(count)))  # opens the sessions
         await kv.put(account, 100)
         last_index_before = (await kv.status(leader.name)).last

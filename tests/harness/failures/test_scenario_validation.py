@@ -57,10 +57,6 @@ def with_limits(**changes: int) -> Scenario:
 INVALID_SCENARIOS = [
     (with_plan(nodes=0), "plan.nodes is 0; expected: a number from 1 to 25"),
     (with_plan(cluster="mars"), "plan.cluster is 'mars'; expected: one of docker, elsewhere, local, sim"),
-    (
-        with_plan(workloads=("quarrel",)),
-        f"plan.workloads is 'quarrel'; expected: one of {', '.join(sorted(WORKLOADS))}",
-    ),
     (with_plan(seconds=float("nan")), "plan.seconds is nan"),
     (with_plan(recovery_seconds=-1.0), "plan.recovery_seconds is -1.0"),
     (with_plan(build="bug:no-such"), "plan.build is 'bug:no-such'; expected: current, bug:"),
@@ -119,6 +115,12 @@ INVALID_SCENARIOS = [
         "expected: a list of steps, each [r or w or append, key, value]",
     ),
 ]
+
+
+def test_unknown_workload_is_reported_with_those_that_are_registered_now() -> None:
+    with pytest.raises(UsageError) as raised:
+        validate_scenario(with_plan(workloads=("quarrel",)), "scenario.json")
+    assert f"plan.workloads is 'quarrel'; expected: one of {', '.join(sorted(WORKLOADS))}" in str(raised.value)
 
 
 @pytest.mark.parametrize("scenario, message", INVALID_SCENARIOS)
