@@ -212,7 +212,7 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
 @pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_operations_in_the_message_exist_and_are_described_correctly(model: Model) -> None:
     mention_count = 0
-    for operations, verdict in invalid_histories(model, [*seeds(800), FAILED_CAS_SEED]):
+    for operations, verdict in invalid_histories(model, [*seeds(1600)[:800], FAILED_CAS_SEED]):
         impossible = first_impossible(operations, verdict)
         _, _, reason = verdict.explanation.partition(": ")
         for match in MENTION.finditer(reason):
@@ -235,7 +235,7 @@ def test_operations_in_the_message_exist_and_are_described_correctly(model: Mode
         for process in re.findall(r"process (\d+) had already read", reason):
             assert any(op.process == int(process) and (op.returned or 99) < impossible.invoked for op in operations)
     if isinstance(model, Register | AppendList):
-        assert mention_count > 10
+        assert mention_count > 20
 
 
 @pytest.mark.thorough
