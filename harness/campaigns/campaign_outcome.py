@@ -110,6 +110,21 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return [cell for cell, tally in pairs if self.ended and cell.count and not tally.run_count]
 
     @property
+    def missing_repetitions(self) -> list[str]:
+        """Describes what is left of each regression that was cut short. A bug that is back may show only there."""
+        return [
+            f"{cell.count - tally.run_count:,} of {cell.count:,} runs of the regression"
+            f" {format_campaign_configuration_label(cell.plan)}"
+            for cell, tally in zip(self.metadata.cells, self.results.tallies, strict=True)
+            if self.ended and cell.regression and 0 < tally.run_count < cell.count and not tally.violations
+        ]
+
+    @property
+    def not_run(self) -> list[str]:
+        labels = [format_campaign_configuration_label(cell.plan) for cell in self.unrun_cells]
+        return labels + self.missing_repetitions
+
+    @property
     def has_skipped_matrix(self) -> bool:
         """Whether the campaign has ended before any run of its own matrix, as when regressions use up the budget."""
         cells = [cell for cell in self.metadata.cells if cell.count and not cell.regression]

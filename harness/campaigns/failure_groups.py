@@ -154,6 +154,7 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     excused_crashes: list[ExcusedGroup] = []
     symptoms: list[str] = []  # their signatures
     new_symptoms: list[SymptomSummary] = []
+    not_run: list[str] = []
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:

@@ -22,7 +22,6 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
-from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations, summarize_caveats_by_store
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
@@ -162,7 +161,7 @@ def _print_campaign_json(
             "new_symptoms": list_new_symptoms(report),
             "seeds": report.results.run_count,
             "tolerated": sum(report.tolerated_runs.values()),
-            "not_run": [format_campaign_configuration_label(cell.plan) for cell in report.unrun_cells],
+            "not_run": report.not_run,
             "runs": report.results.records,
             "compared": report.compared,
             "store": uploaded_to,
@@ -182,7 +181,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
-    print_lines_with_label("not run", *(format_campaign_configuration_label(cell.plan) for cell in report.unrun_cells))
+    print_lines_with_label("not run", *report.not_run)
     coverage_maps = sum_fault_coverage_by_store(report.results)
     print_lines_with_label(
         "coverage",

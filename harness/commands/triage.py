@@ -121,6 +121,7 @@ def list_or_mark_campaign_failures(
         print_json({"campaign": str(folder), "known": str(known_file), "groups": groups, **lists})
         return
     _print_campaign_failures(summary, groups)
+    print_lines_with_label("not run", *summary.not_run)
     _print_new_symptoms(summary)
     _print_excused_crashes(summary, folder)
     for line in mark_lines:
@@ -203,8 +204,18 @@ def _mark_groups(
     fixed = _select_ids(dict.fromkeys([*groups_by_id, *entry_ids.values()]), fixed_ids, TriageStatus.FIXED)
     if conflicts := [group_id for group_id in known if group_id in fixed]:
         raise UsageError(f"{conflicts[0]} cannot be both known and fixed: give it to one of --known and --fixed")
-    for group_id in fixed:
-        positions = [position for position, entry_id in entry_ids.items() if entry_id == group_id]
+    _mark_entries_as_fixed(marker, entry_ids, fixed)
+    for group in groups_by_id.values():
+        if group.id in fixed:
+            marker.mark_group(group, TriageStatus.FIXED, is_named=False)
+    for group_id in known:
+        marker.mark_group(groups_by_id[group_id], TriageStatus.KNOWN, is_named=known_ids != "all")
+    marker.narrow_marks(include_unmarked=known_ids == "all")
+
+
+def _mark_entries_as_fixed(marker: Marker, ids_by_position: dict[int, str], fixed_ids: Sequence[str]) -> None:
+    for group_id in fixed_ids:
+        positions = [position for position, entry_id in ids_by_position.items() if entry_id == group_id]
         if len(positions) > 1:
             raise UsageError(
                 f"--fixed: {len(positions)} marks have the id {group_id}, and no stored night says which one you mean:"
@@ -212,12 +223,6 @@ def _mark_groups(
             )
         if positions:
             marker.mark_entry_as_fixed(positions[0])
-    for group in groups_by_id.values():
-        if group.id in fixed:
-            marker.mark_group(group, TriageStatus.FIXED, is_named=False)
-    for group_id in known:
-        marker.mark_group(groups_by_id[group_id], TriageStatus.KNOWN, is_named=known_ids != "all")
-    marker.narrow_marks(include_unmarked=known_ids == "all")
 
 
 def _select_ids(choices: Collection[str], ids_option: str | None, status: TriageStatus) -> list[str]:

@@ -83,6 +83,8 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
         sentences.append(f"{format_count(unjudged, 'run')} had no verdict.")
     if unrun := report.unrun_cells:
         sentences.append(f"{format_count(len(unrun), 'combination')} had no run.")
+    if missing := report.missing_repetitions:
+        sentences.append(f"{format_count(len(missing), 'regression')} had only some of the planned runs.")
     return " ".join(sentences) or "Nothing failed."
 
 

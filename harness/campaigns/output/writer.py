@@ -61,6 +61,7 @@ def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> N
         excused_crashes=report.excused_crashes,
         symptoms=sorted({bucket.signature for bucket in report.results.symptoms.values()}),
         new_symptoms=list_new_symptoms(report),
+        not_run=report.not_run,
     )
     stored = {**msgspec.to_builtins(summary), "observations": collect_observations(report.results)}
     stored["samples"] = collect_samples(report.results)

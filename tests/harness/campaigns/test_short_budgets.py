@@ -1,5 +1,6 @@
 """Tests what a campaign runs and reports if its budget is too short for its file."""
 
+import re
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -8,6 +9,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.output.markdown import format_configuration_table_rows
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
 
 
@@ -52,3 +54,16 @@ def test_workloads_that_an_adapter_never_chose_are_not_listed(run_night):
     cells = tuple(replace(cell, plan=replace(cell.plan, system="etcd")) for cell in report.metadata.cells)
     rows = format_configuration_table_rows(replace(report, metadata=replace(report.metadata, cells=cells)))
     assert [bool(row[2]) for row in rows] == [True, True, False, False]
+
+
+@pytest.mark.parametrize("runs, missing", [(11, ["5", "6"]), (21, ["1"]), (22, [])])
+def test_regressions_that_were_cut_short_are_named(run_night, capsys, runs, missing):
+    folder = run_night(1, runs=runs).folder
+    list_or_mark_campaign_failures(str(folder))
+    assert re.findall(r"(\d+) of 10 runs of the regression", capsys.readouterr().out) == missing
+    assert ("only some of" in (folder / "summary.md").read_text()) == bool(missing)
+
+
+def test_triage_names_the_combinations_without_a_run(run_night, capsys):
+    list_or_mark_campaign_failures(str(run_night(1, runs=2).folder))
+    assert "partition" in capsys.readouterr().out.partition("not run")[2]
