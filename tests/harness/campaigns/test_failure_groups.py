@@ -123,7 +123,7 @@ def test_report_lists_disappeared_failures_and_the_last_campaign_without_a_failu
     assert group.last_without
     assert len(find_disappeared_failures(report, [group])) == 2
     page = (report.folder / "index.html").read_text()
-    assert "Gone" in page
+    assert "Not seen this time" in page
     assert "Not there on" in page
 
 
