@@ -101,15 +101,16 @@ class UnmarkedSlowTests:
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Uses two workers per core, since half of the long tests wait for clusters. The quick tier has no such tests.
+    """Uses spare workers only in tiers whose tests wait for clusters, since each worker has to collect all tests.
 
     Tests that are named on the command line run in this process, which starts sooner.
     """
     cores = count_available_cores()
     if cores == 1 or config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return 0
-    workers_per_core = 1 if config.getoption("quick") else 2
-    return min(workers_per_core * cores, MAX_WORKERS)
+    if config.getoption("thorough") or config.getoption("extra"):
+        return min(2 * cores, MAX_WORKERS)
+    return min(cores if config.getoption("quick") else cores + 1, MAX_WORKERS)
 
 
 class GroupScheduler(LoadGroupScheduling):

@@ -105,6 +105,7 @@ class TestUnsuitablePython:
         functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
         assert [function.name for function in functions if function.returns or function.args.kwonlyargs] == []
 
+    @pytest.mark.thorough
     def test_old_python_prints_a_one_line_error(self, tmp_path: Path) -> None:
         old = [*Path.home().glob(".pyenv/versions/*/bin/python"), Path("/usr/bin/python2"), Path("/usr/bin/python3.9")]
         old = [python for python in old if python.exists() and query_python_version(python) < (3, 11)]
@@ -409,7 +410,7 @@ class TestSelftest:
         subprocess.run([ready_clone / ".venv-selftest" / "bin" / "python", "-c", "import idna"], check=True)
 
 
-@pytest.mark.sampled(every=2)
+@pytest.mark.thorough
 @pytest.mark.parametrize("arguments", bootstrap.PRECOMPILING_ARGUMENTS)
 def test_precompiling_commands_work_and_start_no_run(arguments: tuple[str, ...], tmp_path: Path) -> None:
     """The setup ignores their errors, so only this test notices a command that has become outdated."""
@@ -421,6 +422,7 @@ def test_precompiling_commands_work_and_start_no_run(arguments: tuple[str, ...],
 class TestInstallers:
     """Tests the choice of installers for later packages, such as those of a node's image."""
 
+    @pytest.mark.thorough
     def test_clone_uses_the_installers_of_its_base_environment(self) -> None:
         if not (ROOT / ".venv").exists():
             pytest.skip("these tests were not started by ./splitbrain selftest: there is no .venv")
@@ -431,6 +433,7 @@ class TestInstallers:
         assert "Usage" in uv.install("--help").stdout
         assert "Usage" in pip.install("--help").stdout
 
+    @pytest.mark.thorough
     def test_uv_receives_the_index_settings_of_pip(self, monkeypatch: pytest.MonkeyPatch) -> None:
         if not (ROOT / ".venv").exists():
             pytest.skip("these tests were not started by ./splitbrain selftest: there is no .venv")

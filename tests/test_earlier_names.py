@@ -33,6 +33,7 @@ def test_an_earlier_module_can_be_imported_from_its_package():
     assert earlier is current
 
 
+@pytest.mark.thorough
 def test_the_node_image_module_runs_as_a_program_under_its_earlier_name(tmp_path):
     def run(module):
         environment = {"DOCKER_HOST": f"unix://{tmp_path}/absent.sock"}  # so that nothing is built

@@ -95,6 +95,7 @@ def test_documented_model_has_at_most_fifteen_lines() -> None:
     assert all(len([line for line in model.splitlines() if line]) <= 15 for model in models)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_documented_model_runs_with_only_the_checker_libraries(installed_python: Path, tmp_path: Path) -> None:
     for block in documented_model_examples():
@@ -165,6 +166,7 @@ def test_run_writes_to_the_working_directory_and_imports_nothing_from_it(
     assert process.returncode == 0, process.stderr[-2000:]
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_top_level_aliases_give_the_same_classes(installed_python: Path, tmp_path: Path) -> None:
     script = """

@@ -55,12 +55,13 @@ def test_run_on_windows_explains_the_container(way: str, tmp_path: Path) -> None
     assert result.stderr == f"splitbrain: {WINDOWS_MESSAGE}\n{CONTAINER_INSTRUCTIONS}\n"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "way, command",
     [
-        pytest.param("launcher", "run", marks=pytest.mark.thorough),
-        pytest.param("installed", "run --system my_store.py", marks=pytest.mark.thorough),
-        pytest.param("module", "run --system etcd --cluster docker", marks=pytest.mark.thorough),
+        ("launcher", "run"),
+        ("installed", "run --system my_store.py"),
+        ("module", "run --system etcd --cluster docker"),
         ("module", "try my_store.py"),
     ],
 )
@@ -73,17 +74,13 @@ def test_real_cluster_on_macos_explains_the_container(way: str, command: str, tm
     assert not (tmp_path / "results").exists()
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments, status, output",
     [
         (["check", str(ROOT / "results" / "sample")], 1, "a stale read"),
-        pytest.param(
-            ["run", "--cluster", "sim", "--seed", "1", "--nodes", "3", "--time", "10", "--rate", "40"],
-            0,
-            "report.html",
-            marks=pytest.mark.thorough,
-        ),
+        (["run", "--cluster", "sim", "--seed", "1", "--nodes", "3", "--time", "10", "--rate", "40"], 0, "report.html"),
         (["new", "system", "my_store"], 0, "my_store.py"),
     ],
     ids=["check", "simulator", "new"],
@@ -96,6 +93,7 @@ def test_commands_without_a_real_cluster_work_on_macos(
     assert output in " ".join(result.stdout.split())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("system, message", [("Darwin", MACOS_MESSAGE), ("Windows", WINDOWS_MESSAGE)])
 def test_cluster_fixture_explains_the_container_and_other_tests_run(system: str, message: str, tmp_path: Path) -> None:
     output = run_pytest_on(system, tmp_path, TESTS_OF_A_USER).stdout

@@ -179,6 +179,7 @@ def find_banned_imports(path: str, text: str) -> list[str]:
     return [error["message"] for error in json.loads(process.stdout)]
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("text", CLOCKS_AND_ENTROPY)
 def test_clocks_threads_and_entropy_are_banned_in_simulated_modules(text: str) -> None:
     assert find_banned_imports("raftnode/core.py", text)

@@ -1,12 +1,14 @@
 """Builds the manual's site, which checks its links and its navigation, and searches it in a browser."""
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
 
 from docs.site.__main__ import SETTINGS, build_manual, render_site
-from docs.site.pages import SiteError, check_navigation, write_sources
+from docs.site.pages import SiteError, check_navigation, read_pages, write_sources
+from docs.site.python_reference import format_module_pages
 from splitbrain import checker, protocols, runs, sql, stores, systems, testing
 from splitbrain.harness.__main__ import COMMANDS
 from tests.support.harness.browser_page import TIMEOUT_MS, launch_chromium
@@ -26,6 +28,14 @@ def read_anchors(page: Path) -> set[str]:
     return set(re.findall(r' id="([^"]+)"', page.read_text(encoding="utf-8")))
 
 
+def test_links_and_navigation_name_existing_files(tmp_path: Path) -> None:
+    pages = read_pages(ROOT) | format_module_pages()
+    check_navigation(tomllib.loads(SETTINGS.read_text())["project"]["nav"], pages)
+    write_sources(ROOT, pages, tmp_path)
+    assert (tmp_path / "docs/tutorial.md").is_file()
+
+
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_site_builds_with_every_command_and_public_name(site: Path) -> None:
     assert COMMANDS.keys() <= read_anchors(site / "docs" / "reference" / "commands.html")
@@ -52,6 +62,7 @@ def test_search_works_from_disk_without_other_hosts(site: Path) -> None:
     assert [url for url in urls if not url.startswith(("file:", "blob:"))] == []
 
 
+@pytest.mark.thorough
 def test_broken_anchors_fail_the_build(tmp_path: Path) -> None:
     pages = {"README.md": "# Start\n\n[a wrapped\nlink](other.md#gone)\n\n[b](#lost)\n", "other.md": "# Other\n"}
     settings = re.sub(r"(?ms)^nav = .*?^\]$", "", SETTINGS.read_text())

@@ -333,6 +333,7 @@ print(verdict.verdict)
 """The depth-first search of this history outgrows its initial node table."""
 
 
+@pytest.mark.thorough
 def test_small_histories_are_decided_without_loading_compiled_code() -> None:
     """Below 200 operations, the search runs in plain Python and numba is not imported."""
     assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=150)) == "valid False False"

@@ -160,6 +160,7 @@ def test_interrupting_the_kernel_changes_no_verdict(monkeypatch: pytest.MonkeyPa
             assert isinstance(CompiledSweep(encoded, table, make_meter(), 1 << 20, width=64).decide(), OrderFound)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("extra_read,expected", [(False, OrderFound), (True, Refuted)])
 def test_counters_of_used_info_operations_do_not_overflow(*, extra_read: bool, expected: type) -> None:
     """Each of 40,000 info writes of one value is needed by a read, which is more than a packed counter can hold.

@@ -72,6 +72,7 @@ def first_impossible(operations: Sequence[Op], verdict: Verdict) -> Op:
     return next(op for op in operations if op.invoke_index == verdict.first_impossible["invoke_index"])
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_first_impossible_operation_matches_brute_force(model: Model) -> None:
     cases = invalid_cases(model, seeds(400))
@@ -209,6 +210,7 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
             assert ("that were tried" in text) == (not verdict.possible_states_complete)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("model", TIERED_MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_operations_in_the_message_exist_and_are_described_correctly(model: Model) -> None:
     mention_count = 0
@@ -292,6 +294,7 @@ def test_each_of_300_concurrent_writes_gives_a_possible_state() -> None:
     assert verdict.possible_states_complete
 
 
+@pytest.mark.thorough
 def test_possible_states_are_found_despite_hundreds_of_indeterminate_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression test: a sweep over the unobserved writes timed out, so the message named no possible states."""
     monkeypatch.setattr(sys.modules["splitbrain.checker.check"], "_EXPLAIN_SECONDS", 300.0)  # for a busy machine

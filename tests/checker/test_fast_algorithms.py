@@ -167,6 +167,7 @@ def _concurrent_adds_problem(amounts: Sequence[int], result: int) -> Problem:
     return Problem(make_model("counter"), [*operations, read])
 
 
+@pytest.mark.thorough
 def test_impossible_sums_are_pruned_and_other_sums_consume_the_budget() -> None:
     """The amounts 3, 6, ..., 60 have 2^20 subsets. None has the sum 301, which must be clear without trying them."""
     meter = make_meter()

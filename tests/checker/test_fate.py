@@ -283,6 +283,7 @@ def test_lost_transaction_is_called_lost_before_adyas_term(monkeypatch, max_trac
     assert verdict.fate.headline.endswith("(incompatible-order)")
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("model", UPDATES)
 @pytest.mark.parametrize("defect", ["lag", "lasting lag", "rollback", "drop", "skip"])
 @pytest.mark.parametrize("part", tiered_params(range(4), gate=[0]))

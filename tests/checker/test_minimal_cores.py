@@ -88,6 +88,7 @@ def assert_minimal(model: Model, operations: Sequence[Op], verdict: Verdict) -> 
         assert not is_invalid(model, variant, verdict), (operations, verdict.core)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("model", MODELS, ids=lambda model: f"{model.name}-{model.init}")
 def test_core_is_invalid_and_1_minimal(model: Model) -> None:
     invalid_count = 0

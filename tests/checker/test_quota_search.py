@@ -3,6 +3,8 @@
 from collections import Counter
 from random import Random
 
+import pytest
+
 from benchmarks.ordered_histories import Simulation
 from splitbrain.checker import History
 from splitbrain.checker.ordered.accesses import RoundAccesses
@@ -45,6 +47,7 @@ def test_searches_agree_on_damaged_histories():
     assert min(verdicts["valid"], verdicts["invalid"]) > 20, verdicts
 
 
+@pytest.mark.thorough
 def test_searches_agree_while_quotas_rise_until_they_cannot_be_met():
     verdicts = Counter()
     for seed in seeds(20):

@@ -183,6 +183,7 @@ def test_list_with_many_clients_is_checked_by_the_chain_of_its_reads(seed: int) 
     assert impossible_op(final) == impossible_op(expected)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("name", [name for name in families.SHAPES if not needs_whole_history(MODELS[name])])
 def test_every_per_object_model_can_be_streamed(name: str) -> None:
     model = make_model(name)

@@ -121,6 +121,7 @@ def test_step_budget_is_deterministic() -> None:
     assert "the budget of 3,000 steps was used up by the algorithm" in verdicts[0].reason
 
 
+@pytest.mark.thorough
 def test_time_budget_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The clock advances with each step of the model, so the speed and load of the machine do not matter."""
     steps = 0
@@ -139,7 +140,8 @@ def test_time_budget_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert 0.5 <= verdict.seconds < 0.55
 
 
-@pytest.mark.parametrize("budget_bytes", [2_000_000, pytest.param(8_000_000, marks=pytest.mark.thorough)])
+@pytest.mark.thorough
+@pytest.mark.parametrize("budget_bytes", [2_000_000, 8_000_000])
 def test_memory_budget_is_respected(budget_bytes: int) -> None:
     history = hard_history()
     tracemalloc.start()

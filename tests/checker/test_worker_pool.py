@@ -87,6 +87,7 @@ def write_and_read(key: str, position: int, read_result: int = 1) -> list[Op]:
     ]
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "seed, values, steps, expected",
     [
@@ -236,6 +237,7 @@ def is_alive(pid: str) -> bool:
         return False
 
 
+@pytest.mark.thorough
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are looked up in /proc")
 @pytest.mark.parametrize("signal_number", [signal.SIGINT, signal.SIGKILL])
 def test_no_worker_outlives_its_parent(signal_number: signal.Signals) -> None:

@@ -53,6 +53,7 @@ def copy_example_store(folder: Path) -> None:
     shutil.copy(skeleton_folder / "store.py", folder / "store.py")
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_reads_return_values_with_the_type_that_was_written(tmp_path: Path) -> None:
     """Adapters receive text, and "5" may come back as 5. That must not make a correct store look wrong."""
@@ -65,6 +66,7 @@ def test_reads_return_values_with_the_type_that_was_written(tmp_path: Path) -> N
     assert_linearizable(history)
 
 
+@pytest.mark.thorough
 def test_invoke_still_works_under_its_earlier_name_ask(tmp_path: Path) -> None:
     copy_example_store(tmp_path)
     with start_cluster_from_mark(

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.process.ledger import read_process_start_time
-from tests.support.sampling import tiered_params
 from tests.support.source_tree import ROOT
 
 TIMEOUT_SECONDS = 60
@@ -64,8 +63,9 @@ def wait_until(condition: Callable[[], bool]) -> bool:
     return condition()
 
 
+@pytest.mark.thorough
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prctl(2)")
-@pytest.mark.parametrize("name", tiered_params(PROGRAMS, gate=["campaign and compare"]))
+@pytest.mark.parametrize("name", PROGRAMS)
 def test_workers_end_when_their_parent_is_killed(name: str, tmp_path: Path) -> None:
     command = [sys.executable, "-P", "-c", PREAMBLE + PROGRAMS[name], str(ROOT)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as parent:

@@ -64,6 +64,7 @@ async def withdraw_concurrently(cluster: LoopbackCluster, account: str, count: i
         return sum(result.succeeded for result in await asyncio.gather(*withdrawals))
 
 
+@pytest.mark.thorough
 def test_only_one_of_several_concurrent_withdrawals_succeeds(cluster_without_check_quorum: LoopbackCluster) -> None:
     cluster_without_check_quorum.start()
     rounds = scaled_count(3)

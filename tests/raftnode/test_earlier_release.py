@@ -56,6 +56,7 @@ def assert_nodes_agree(cluster: MemoryCluster) -> None:
     assert all(list(core.state.sessions) == list(cores[0].state.sessions) for core in cores)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("lease_drift", [0, 100_000])
 def test_cluster_keeps_working_during_a_rolling_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lease_drift: int

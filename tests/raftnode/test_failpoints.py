@@ -36,6 +36,7 @@ def arm_failpoint(node: LoopbackNode, point: str, act: str, nth: int = 1) -> dic
     return body
 
 
+@pytest.mark.thorough
 def test_crash_fires_at_the_nth_hit_and_synced_data_survives(node: LoopbackNode) -> None:
     assert arm_failpoint(node, "after-sync", "crash", 3) == {"armed": ["after-sync"], "sprung": []}
     for value in (1, 2):
@@ -62,6 +63,7 @@ def test_node_continues_after_a_stall(node: LoopbackNode) -> None:
     assert HTTP.get(node.url + "/points").json() == {"armed": [], "sprung": ["before-write"]}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("point", ["in-snapshot", "after-snapshot"])
 def test_fail_stops_the_node_like_a_disk_error(node: LoopbackNode, point: str) -> None:
     assert HTTP.put(node.url + "/kv/x", json={"value": 1}).status_code == 200

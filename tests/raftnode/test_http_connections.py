@@ -24,6 +24,7 @@ def make_put(size: int, sent: int | None = None) -> bytes:
     return b"PUT /kv/k HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % size + body[:sent]
 
 
+@pytest.mark.thorough
 @given(st.lists(st.integers(12, 400), min_size=1, max_size=6), st.integers(0, 400), st.integers(1, 97))
 def test_buffered_bytes_counts_complete_and_partial_bodies(sizes: list[int], partial_bytes: int, chunk: int) -> None:
     reader = RequestReader()

@@ -12,7 +12,7 @@ from splitbrain.raftnode.replica import LEADER
 from tests.support.raftnode.invariant_monitor import InvariantMonitor
 from tests.support.raftnode.memory_cluster import MemoryCluster
 from tests.support.raftnode.random_schedule import run_until_stable, stop_removed_nodes
-from tests.support.sampling import sample_for_tier, tiered_params
+from tests.support.sampling import sample_for_tier
 
 OLD, NEW = {"n1", "n2", "n3"}, {"n3", "n4", "n5"}
 CHANGE = Change((Member("n4"), Member("n5")), (), ("n1", "n2"))
@@ -63,7 +63,8 @@ def count_events_in_change() -> int:
     return count
 
 
-@pytest.mark.parametrize("victim", tiered_params(sorted(OLD | NEW), gate=["n1"]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("victim", sorted(OLD | NEW))
 def test_a_crash_at_every_point_of_a_change_leaves_the_old_or_the_new_members(victim: str) -> None:
     outcomes = []
     *earlier_points, last_point = range(count_events_in_change())

@@ -24,6 +24,7 @@ def grow(head: list[Any], elements: list[Any]) -> Grown:
     return result
 
 
+@pytest.mark.thorough
 @given(ELEMENTS, ELEMENTS, ELEMENTS)
 def test_grown_list_equals_a_plain_list_and_appends_do_not_affect_each_other(
     head: list[Any], middle: list[Any], tail: list[Any]

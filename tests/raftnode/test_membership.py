@@ -108,6 +108,7 @@ def test_a_node_that_lost_its_disk_has_no_vote_under_its_old_name(cluster: real.
     assert replaced.status_code == 200, replaced.text
 
 
+@pytest.mark.thorough
 def test_client_keeps_working_when_all_nodes_are_replaced(tmp_path: Path) -> None:
     """The client starts with the address of n1 only. In the end, both n1 and its replacement n2 are gone."""
     cluster = real.LoopbackCluster(tmp_path, 1, LONG_TIMEOUTS)

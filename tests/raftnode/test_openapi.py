@@ -188,6 +188,7 @@ def make_edge_case_requests() -> list[tuple[Any, ...]]:
     ]
 
 
+@pytest.mark.thorough
 def test_document_is_valid_openapi() -> None:
     validate(DOCUMENT)
 

@@ -224,6 +224,7 @@ def test_real_node_returns_the_trace_of_a_write(real_cluster: real.LoopbackClust
     assert times[-1] > 0
 
 
+@pytest.mark.thorough
 def test_real_node_traces_reads_and_redirects_but_only_on_request(real_cluster: real.LoopbackCluster) -> None:
     real_cluster.request("PUT", "/kv/y", {"value": 5})
     (follower, *_) = real_cluster.followers()

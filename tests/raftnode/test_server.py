@@ -127,6 +127,7 @@ def test_multi_key_operations(shared_cluster: LoopbackCluster) -> None:
     assert shared_cluster.request("GET", "/kv/many%2Fa").json()["value"] == 30
 
 
+@pytest.mark.thorough
 def test_leadership_is_transferred_on_request(cluster: LoopbackCluster) -> None:
     """Covers POST /leader/transfer (thesis 3.10). A follower redirects the request to the leader."""
     leader = cluster.leader()
@@ -144,6 +145,7 @@ def test_leadership_is_transferred_on_request(cluster: LoopbackCluster) -> None:
     assert [event["target"] for event in events][:1] == [transferee.name]
 
 
+@pytest.mark.thorough
 def test_sigterm_transfers_leadership_without_failing_writes(tmp_path: Path) -> None:
     """No write waits for an election timeout, and writes that arrive late are redirected."""
     with contextlib.closing(LoopbackCluster(tmp_path, 3, STABLE_LIMITS)) as cluster:
@@ -169,6 +171,7 @@ def stop_leader_during_writes(cluster: LoopbackCluster) -> None:
     assert cluster.leader().status()["term"] == term + 1  # type: ignore[index]
 
 
+@pytest.mark.thorough
 def test_second_sigterm_stops_the_leader_at_once(cluster: LoopbackCluster) -> None:
     leader = cluster.leader()
     for follower in cluster.followers():
@@ -214,6 +217,7 @@ def test_acknowledged_writes_survive_killing_all_nodes(cluster: LoopbackCluster)
     assert cluster.request("GET", "/kv/l").json()["value"] == list(range(10))
 
 
+@pytest.mark.thorough
 def test_retry_gets_the_original_response_even_from_a_new_leader(cluster: LoopbackCluster) -> None:
     """Thesis 6.3: the cluster stores the response, and returns it for a retry without executing the request again."""
     session = cluster.request("POST", "/sessions").json()["session"]
@@ -252,6 +256,7 @@ def test_a_write_of_an_unknown_session_is_refused(shared_cluster: LoopbackCluste
     assert summarize_error(shared_cluster.request("GET", "/kv/never")) == (404, "key-not-found", True)
 
 
+@pytest.mark.thorough
 def test_write_without_a_majority_times_out_as_indefinite(tmp_path: Path) -> None:
     """A write that timed out may still take effect, like an `info` operation in Jepsen. A read has no effect."""
     cluster = LoopbackCluster(tmp_path, 3, "check_quorum=0,request_timeout=300000000")
@@ -520,6 +525,7 @@ def test_first_event_is_ready_and_sigterm_exits_with_status_0(node: LoopbackNode
     assert times == sorted(times)
 
 
+@pytest.mark.thorough
 def test_torn_tail_is_truncated_and_reported(node: LoopbackNode) -> None:
     node.start().kill()
     path = node.directory / "data" / FIRST_SEGMENT_NAME
@@ -533,6 +539,7 @@ def test_torn_tail_is_truncated_and_reported(node: LoopbackNode) -> None:
     assert f"cut 10 bytes of a record that was never finished, at byte {size}" in node.read_stderr()
 
 
+@pytest.mark.thorough
 def test_damaged_log_exits_with_status_5_and_reports_the_offset(node: LoopbackNode) -> None:
     node.start()
     for _ in range(5):
@@ -548,6 +555,7 @@ def test_damaged_log_exits_with_status_5_and_reports_the_offset(node: LoopbackNo
     assert "Traceback" not in node.read_stderr()
 
 
+@pytest.mark.thorough
 def test_disk_failure_exits_with_status_5_without_acknowledging(node: LoopbackNode) -> None:
     """After a full disk or a failed fsync, the node acknowledges nothing more and does not retry the fsync."""
     node.start()
@@ -571,6 +579,7 @@ def test_disk_failure_exits_with_status_5_without_acknowledging(node: LoopbackNo
     assert read == 1
 
 
+@pytest.mark.thorough
 def test_directory_of_another_cluster_exits_with_status_2(node: LoopbackNode) -> None:
     node.start().kill()
     node.start("--cluster", "other")

@@ -46,7 +46,7 @@ def test_correct_store_is_never_accused(workload: str, part: int) -> None:
         assert not any("early expiry" in warning for warning in verdict.warnings)
 
 
-@pytest.mark.sampled(every=2)
+@pytest.mark.sampled(every=8)
 @pytest.mark.parametrize(
     "workload, bug, signature",
     [
@@ -169,6 +169,7 @@ def test_stale_reads_cannot_test_timers() -> None:
     assert not explain_why_workload_is_unsupported(WORKLOADS["expiry"], "linearizable")
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("workload", tiered_params(["lease", "expiry"], gate=["lease"]))
 @pytest.mark.parametrize("others, rate", [((), 30), (("read-write",), 50), (("read-write",), 100)])
 def test_timers_count_towards_the_rate(workload: str, others: tuple[str, ...], rate: int) -> None:

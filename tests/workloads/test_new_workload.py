@@ -75,6 +75,7 @@ def _add_to_catalog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(WORKLOADS, WORKLOAD.name, WORKLOAD)
 
 
+@pytest.mark.thorough
 def test_final_phase_runs_in_the_simulator_and_in_a_replay() -> None:
     plan = Plan(cluster="sim", workloads=("append", "seal"), nodes=3, faults=("kill",), seconds=10.0, rate=50.0, seed=1)
     scenario = generate_scenario(plan)

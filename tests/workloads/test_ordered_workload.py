@@ -21,6 +21,7 @@ from splitbrain.workloads.request_kinds import GeneratorSettings
 from tests.support.checker.ordered_stores import IgnoresLimits
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("skipped", [(), OPT_IN_KINDS, ("scan", "transaction", "key:path", "value")])
 def test_exactly_the_kinds_that_are_on_are_sent(skipped):
     events = [event for event in Simulation(skipped=skipped).iter_events(2500) if event["type"] == "invoke"]

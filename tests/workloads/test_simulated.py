@@ -65,7 +65,7 @@ def assert_passes(workload: str, seed: int) -> None:
     assert result.outcome == "pass" or not problems, (seed, result.analysis.findings)
 
 
-@pytest.mark.sampled(every=3)
+@pytest.mark.sampled(every=12)
 @pytest.mark.parametrize("workload", tiered_params(SUPPORTED_WORKLOADS, gate=GATE_WORKLOADS))
 def test_correct_build_passes_under_chaos(workload: str) -> None:
     assert_passes(workload, 1000)

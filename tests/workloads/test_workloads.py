@@ -87,6 +87,7 @@ def test_replay_and_original_run_have_the_same_final_operations(name: str) -> No
     assert workload.final_ops((op.key, op.value) for op in ops) == final
 
 
+@pytest.mark.thorough
 def test_workloads_use_disjoint_keys() -> None:
     """Each workload is checked separately, so another workload's update of its key would look like a violation."""
     workload_by_key: dict[str, str] = {}

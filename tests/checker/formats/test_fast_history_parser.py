@@ -190,6 +190,7 @@ def ordinary_events(count: int) -> list[dict[str, Any]]:
     return events
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
 def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without this test, the tests above would also pass for a fast reader that always falls back."""

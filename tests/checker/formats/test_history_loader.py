@@ -138,6 +138,7 @@ def test_binary_data_is_rejected(data: bytes) -> None:
         load_from_bytes(data)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("text", [JSON_LINES, EDN_LINES, EDN_VECTOR, JEPSEN_LOG, JEPSEN_TXT, ELLE_CLI])
 def test_torn_tail_is_dropped_on_request_at_every_offset(text: str) -> None:
     """With `allow_torn_tail`, the incomplete event is dropped with a warning. Without it, the file is rejected."""

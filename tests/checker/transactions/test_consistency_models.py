@@ -52,6 +52,7 @@ def test_store_satisfies_its_level_and_shows_the_anomalies_that_it_allows(
         assert all(kind.endswith(("-process", "-realtime")) for kind in anomalies)
 
 
+@pytest.mark.thorough
 def test_summary_of_models_agrees_with_the_verdict_for_each_model() -> None:
     for level in ("stale", "snapshot", "committed"):
         for history in _simulate_histories(level)[: scaled_count(4)]:

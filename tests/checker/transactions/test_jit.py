@@ -6,6 +6,8 @@ import inspect
 from random import Random
 from typing import Any
 
+import pytest
+
 from splitbrain.checker import History, check, make_model
 from splitbrain.checker.search import precompile
 from splitbrain.checker.search.numba_helpers import jit_compile_with_callees
@@ -35,6 +37,7 @@ def test_compiled_and_interpreted_kernels_agree() -> None:
     assert {kind for counts in interpreted for kind in counts} >= {"valid", "invalid", "G-single", "G2-item"}
 
 
+@pytest.mark.thorough
 def test_columnar_and_object_histories_give_the_same_anomalies() -> None:
     """A history that is loaded from a file is columnar, while one that is built in code is a list of operations."""
     for history in sample_for_tier(_simulate_histories()):

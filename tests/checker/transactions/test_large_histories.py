@@ -35,6 +35,7 @@ def test_component_that_spans_the_history_yields_short_cycles() -> None:
         assert len(entry.get("cycle", [])) <= 4
 
 
+@pytest.mark.thorough
 def test_many_empty_reads_before_many_unread_appends_take_linear_space() -> None:
     """One edge per pair would make 25 million edges."""
     operations: list[Op] = []

@@ -129,6 +129,7 @@ def test_revisions_order_versions() -> None:
         assert _check_consistency(history, "strict-serializable", name).verdict == "valid"
 
 
+@pytest.mark.thorough
 def test_large_register_histories_are_decided() -> None:
     """These are too large for the exact search, so the checker must find an order or a small subset without one."""
     rng = Random(1)

@@ -224,6 +224,7 @@ def test_other_deployments_pass_the_whole_check(splitbrain: RunCli, name: str, n
     assert (process.returncode, output["right"], output["trial"]["nodes"]) == (0, True, nodes)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_a_store_may_lose_its_data_if_the_adapter_declares_that() -> None:
     steps = select_steps("killing", "writing")
@@ -293,6 +294,7 @@ def test_a_revision_is_refused_if_the_adapter_never_reads_its_source_folder(tmp_
         find_and_set_up_adapter(str(file), "git:HEAD", {"cluster": "local", "seed": 1}, print)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_clients_that_all_contact_one_node_get_a_note() -> None:
     result = check_adapter(f"{ADAPTERS}/bypassed_network.py:UsesOnlyFirstNode", select_steps("tracing"))

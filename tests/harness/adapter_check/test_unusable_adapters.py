@@ -108,6 +108,7 @@ def test_a_run_reports_the_line_at_which_the_adapter_is_wrong(
     assert has_no_leftover_processes(tmp_path)
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "method, message",
     [
@@ -138,6 +139,7 @@ def test_an_adapter_that_hangs_while_loading_times_out(tmp_path: Path) -> None:
     assert has_no_leftover_processes(tmp_path)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_an_invalid_return_value_ends_a_run_that_has_begun(tmp_path: Path) -> None:
     """The value must never be taken for the store's response, because the store would be blamed for it."""

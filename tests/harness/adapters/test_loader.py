@@ -54,6 +54,7 @@ def test_settings_get_the_type_of_their_default_before_prepare_runs(tmp_path: Pa
     assert adapter.capabilities.environment == {"LEVEL": "strong"}, "prepare can change the nodes' environment"
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "option, message",
     [

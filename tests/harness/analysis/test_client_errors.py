@@ -119,6 +119,7 @@ def test_rare_programming_error_does_not_stop_a_run():
             detector.record_success("read")
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_reads_that_never_worked_are_not_a_liveness_violation(run_with, capsys):
     result = run_with(lambda *_: OperationAttempt("n1", error="wrong <password>"))

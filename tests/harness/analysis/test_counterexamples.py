@@ -13,6 +13,7 @@ GATE_ROWS = {("register", "sessions"), ("set", "stale reads"), ("append", "seque
 ROWS = [pytest.param(*row, marks=() if row in GATE_ROWS else pytest.mark.thorough) for row in TABLE]
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("workload, model", ROWS)
 def test_sufficient_counterexample_is_invalid_alone(workload: str, model: str) -> None:
     level = parse_consistency_model(model)
@@ -38,6 +39,7 @@ def test_invented_element_is_a_violation_even_if_no_add_was_read(model, elements
     assert check_workload_history("set", events, parse_consistency_model(model), check_briefly).verdict == expected
 
 
+@pytest.mark.thorough
 def test_final_read_that_proves_a_loss_supports_the_counterexample():
     workload = "txn-list-append"
     events = Clients(AnomalousStore(workload, "lost update", 0), 0).record_history(40)

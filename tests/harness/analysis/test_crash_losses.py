@@ -55,7 +55,7 @@ def simulate(store, guarantees, seed, lost_changes, clients=3):
     return list_signatures("ordered", events, crashes)
 
 
-@pytest.mark.sampled(every=2)
+@pytest.mark.thorough
 @pytest.mark.parametrize("guarantees", [WITH_REVISIONS, BY_KEY], ids=["revisions", "by key"])
 def test_rollbacks_form_one_group(guarantees):
     runs = [simulate(RollsBack(), guarantees, seed, (2, 8, 30)[seed % 3]) for seed in (*range(6), 9, 28, 39)]

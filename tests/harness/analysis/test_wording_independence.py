@@ -76,6 +76,7 @@ def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
     )
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "bug",
     [

@@ -118,6 +118,7 @@ def test_infrastructure_errors_are_retried_up_to_the_limit_and_counted(
     assert f"Repeated after infrastructure failures: {2 * retries} runs." in (report.folder / "summary.md").read_text()
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("without_reports")
 def test_campaign_runs_the_real_driver_on_a_fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
@@ -201,6 +202,7 @@ def run_campaign_with_comparison(
 
 
 class TestComparisonWithAnotherBuild:
+    @pytest.mark.thorough
     @pytest.mark.parametrize("slowdown, outcome", [(1.1, Outcome.PASS), (1.3, Outcome.VIOLATION)])
     def test_build_that_exceeds_the_limit_fails_the_campaign(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slowdown: float, outcome: Outcome

@@ -63,6 +63,7 @@ def test_output_files_mention_a_skipped_adapter_check(tmp_path: Path) -> None:
         assert "skip adapter check" in (report.folder / name).read_text()
 
 
+@pytest.mark.thorough
 def test_junit_test_cases_have_unique_names(tmp_path: Path) -> None:
     """GitLab ignores the second of two test cases with the same name, even if it has failed."""
     base = Matrix(seeds="1..2", block=1, workloads=("register", "append,register"), faults=("kill", "none"))

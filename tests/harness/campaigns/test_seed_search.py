@@ -141,6 +141,7 @@ def test_ctrl_c_kills_running_seeds_and_keeps_finished_ones(monkeypatch: pytest.
     assert not multiprocessing.active_children()
 
 
+@pytest.mark.thorough
 def test_violation_found_in_memory_recurs_in_a_run_with_a_folder(tmp_path: Path) -> None:
     seed = get_recorded_seed("commits-older-term")
     violation = search_with_two_processes(range(seed, seed + 1), build="bug:commits-older-term").violation
@@ -151,6 +152,7 @@ def test_violation_found_in_memory_recurs_in_a_run_with_a_folder(tmp_path: Path)
     assert stored_failure == {"check": "invariant", "kind": "commit-on-quorum"}
 
 
+@pytest.mark.thorough
 def test_violation_caused_by_a_lying_disk_is_found_and_labelled_as_expected() -> None:
     """Raft cannot survive an fsync that lies. That strategy is a control, which shows that such a loss is detected."""
     violation = search_with_two_processes(range(1, 40), strategy="lying-disk").violation
@@ -159,6 +161,7 @@ def test_violation_caused_by_a_lying_disk_is_found_and_labelled_as_expected() ->
     assert violation.failure.check == Check.INVARIANT
 
 
+@pytest.mark.thorough
 def test_killed_worker_process_is_an_infrastructure_error_and_earlier_results_remain() -> None:
     class KillWorkerAfterFirstResult(SilentProgress):
         def update_progress(self, _elapsed: float, _total: float, status: str) -> None:

@@ -43,6 +43,7 @@ def test_seed_has_the_same_trace_in_memory_with_a_folder_and_from_its_stored_sce
     assert simulate(stored).log.trace_hash == trace_hash
 
 
+@pytest.mark.thorough
 def test_salt_changes_the_trace_but_not_the_operations() -> None:
     """The salt reseeds the network and the disks, which imitates the variation of a real cluster."""
     generated = generate_scenario(make_chaos_plan(5))

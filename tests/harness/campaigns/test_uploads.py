@@ -64,6 +64,7 @@ def results(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.thorough
 def test_results_are_copied_to_a_new_folder(results: Path, tmp_path: Path) -> None:
     address = f"file://{tmp_path}/new/there"
     check_destination_writable(address, print)

@@ -134,6 +134,7 @@ def list_tracers(cluster):
     return [int(read_status(pid)["TracerPid"]) for pid in cluster.nodes["n1"].runtime.process_ids()]
 
 
+@pytest.mark.thorough
 def test_switch(program, tmp_path, monkeypatch):
     system = write_adapter(tmp_path, define_command(program))
     monkeypatch.setenv("SPLITBRAIN_CRASH_STACKS", "off")
@@ -149,11 +150,13 @@ def test_switch_in_the_nodes_environment_is_validated(program, tmp_path):
         open_cluster(tmp_path, system)
 
 
+@pytest.mark.thorough
 def test_built_in_store_is_not_traced(tmp_path):
     with open_cluster(tmp_path, BUILTIN) as cluster:
         assert list_tracers(cluster) == [0]
 
 
+@pytest.mark.thorough
 def test_stripped_program_is_named_by_its_offset_and_its_build(tmp_path):
     program = build_crashing_program(tmp_path, "-s", "-Wl,--build-id=0x0123456789abcdef")
     with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
@@ -162,7 +165,7 @@ def test_stripped_program_is_named_by_its_offset_and_its_build(tmp_path):
     assert re.fullmatch(rf"at {program.name}\+0x\w+ \(build 01234567\)", crash.site)
 
 
-@pytest.mark.sampled(every=2)
+@pytest.mark.thorough
 @pytest.mark.parametrize("own, expected", [(None, b"1"), ("full", b"full")])
 def test_nodes_are_asked_for_rusts_backtraces(program, tmp_path, monkeypatch, own, expected):
     monkeypatch.delenv("RUST_BACKTRACE", raising=False)

@@ -27,14 +27,7 @@ from tests.support.harness.local_clusters import (
 FIVE_NODES = tuple(DAEMON_STYLE_BY_NODE)
 
 
-@pytest.fixture(
-    scope="module",
-    params=[
-        "namespaces",
-        pytest.param("proxy", marks=pytest.mark.thorough),
-        pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.thorough]),
-    ],
-)
+@pytest.fixture(scope="module", params=["namespaces", "proxy", pytest.param("docker", marks=pytest.mark.docker)])
 def observer(request, cache, tmp_path_factory):
     """Observes five nodes, each of which daemonizes in a different way."""
     folder = tmp_path_factory.mktemp("run")
@@ -62,6 +55,7 @@ def await_all_stores(observer):
     eventually(lambda: all(read_store_pids(observer).values()), "all stores respond")
 
 
+@pytest.mark.thorough
 def test_kill_reaches_every_kind_of_daemon(observer):
     await_all_stores(observer)
     kill = make_fault("kill", "kill", "all", order=FIVE_NODES)
@@ -71,6 +65,7 @@ def test_kill_reaches_every_kind_of_daemon(observer):
     await_all_stores(observer)
 
 
+@pytest.mark.thorough
 def test_pause_stops_all_processes_of_a_node(observer):
     await_all_stores(observer)
     pause = make_fault("pause", "pause", "all", order=FIVE_NODES)
@@ -81,6 +76,7 @@ def test_pause_stops_all_processes_of_a_node(observer):
     assert all(node.runtime.exit_status() is None for node in observer.cluster.nodes.values())
 
 
+@pytest.mark.thorough
 def test_node_with_its_own_supervisor_keeps_running_through_a_memory_fault(observer):
     await_all_stores(observer)
     original_pid = observer.cluster.nodes["n4"].pid

@@ -36,6 +36,7 @@ def open_cluster_of(system, cluster_type, folder, node_ids=("n1",)):
     return CLUSTER_OPENERS[cluster_type](node_ids=node_ids, adapter=adapter, folder=folder, workers=1, say=print)
 
 
+@pytest.mark.thorough
 def test_store_that_drops_root_writes_its_data_although_the_run_folder_is_private(tmp_path, cluster_type):
     tmp_path.chmod(0o700)
     open_cluster_of(f"{ADAPTERS_FILE}:DropsRootWithSetpriv", cluster_type, tmp_path).close()
@@ -44,12 +45,14 @@ def test_store_that_drops_root_writes_its_data_although_the_run_folder_is_privat
     assert (data_folder / "log").read_text() == "written"
 
 
+@pytest.mark.thorough
 def test_store_with_run_as_and_raft_events_writes_its_data_although_the_run_folder_is_private(tmp_path):
     tmp_path.chmod(0o700)
     open_cluster_of(f"{ADAPTERS_FILE}:DropsRootAndPrintsEvents", "local", tmp_path).close()
     assert (tmp_path / "nodes" / "n1" / "data" / "log").read_text() == "written"
 
 
+@pytest.mark.thorough
 def test_adapter_with_run_as_sets_per_node_variables_and_recognizes_the_first_start(tmp_path, cluster_type):
     system = f"{ADAPTERS_FILE}:DropsRootWithRunAs"
     with closing(open_cluster_of(system, cluster_type, tmp_path, ("n1", "n2"))) as cluster:

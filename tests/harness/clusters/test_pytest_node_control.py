@@ -131,6 +131,7 @@ class TestHold:
             pass
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_a_crash_during_a_restart_shows_the_error_of_the_next_start(tmp_path):
     with open_example_store(tmp_path, crash_points=True) as cluster:

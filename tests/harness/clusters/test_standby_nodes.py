@@ -20,6 +20,7 @@ def open_and_close_cluster(folder, adapter_class):
     open_local_cluster(node_ids=("n1", "n2"), adapter=adapter, folder=folder, workers=1, say=print).close()
 
 
+@pytest.mark.thorough
 def test_cluster_starts_if_the_adapter_names_a_port_on_which_standbys_listen(tmp_path):
     open_and_close_cluster(tmp_path, "NamesReplicationPort")
 

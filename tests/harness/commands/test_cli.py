@@ -42,9 +42,8 @@ def test_process_exits_with_the_status_of_the_command(tmp_path: Path, arguments:
     assert result.returncode == status
 
 
-@pytest.mark.parametrize(
-    "arguments", [["list", "bugs"], ["--help"], pytest.param(["list", "bugs", "--json"], marks=pytest.mark.thorough)]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("arguments", [["list", "bugs"], ["--help"], ["list", "bugs", "--json"]])
 def test_closed_output_pipe_is_not_an_error(arguments: list[str]) -> None:
     """This happens in `splitbrain list bugs | head -1`. An exit status of 1 would blame the store."""
     with subprocess.Popen(
@@ -60,9 +59,8 @@ def test_closed_output_pipe_is_not_an_error(arguments: list[str]) -> None:
         assert process.wait() == 0
 
 
-@pytest.mark.parametrize(
-    "arguments", [["list", "bugs"], pytest.param(["list", "bugs", "--json"], marks=pytest.mark.thorough)]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("arguments", [["list", "bugs"], ["list", "bugs", "--json"]])
 def test_full_disk_on_standard_output_exits_4_with_one_line(arguments: list[str]) -> None:
     with Path("/dev/full").open("wb") as full:
         result = subprocess.run(

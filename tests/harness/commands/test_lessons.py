@@ -34,6 +34,7 @@ def test_lesson_contains_the_steps_of_its_subject(lesson: Lesson) -> None:
         assert phrase in text
 
 
+@pytest.mark.thorough
 def test_lesson_on_a_write_has_eight_steps() -> None:
     """The write is requested, proposed, copied to two followers, committed, answered, and learned by both."""
     assert len(simulate_raft_tutorial_example(LESSONS[1]).steps) == 8

@@ -93,6 +93,7 @@ def make_read_events(result: int, **details: bool) -> list[dict[str, object]]:
     return [{**event, "i": 0, "type": "invoke", **details}, {**event, "i": 1, "type": "ok", "value": result}]
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "header, entry, source_file",
     [

@@ -31,6 +31,7 @@ class Store(System):
     read = write = cas = append = elements = lambda *_: None
 
 
+@pytest.mark.thorough
 def test_a_run_without_a_kind_passes_and_says_so(tmp_path):
     skipped = ("cas", "cas:missing-key", "scan:paged")
     plan = Plan(cluster="sim", nodes=1, faults=(), seconds=10, rate=60, skip_requests=skipped, out=str(tmp_path))

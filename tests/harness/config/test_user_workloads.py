@@ -45,6 +45,7 @@ def _restore_workload_catalog(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]
     WORKLOADS.update(original)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("ticket_step, outcome", [(1, Outcome.PASS), (2, Outcome.VIOLATION)])
 def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcome: Outcome, tmp_path: Path) -> None:
     name = f"tickets_by_{ticket_step}"
@@ -100,6 +101,7 @@ def test_workload_file_can_define_dataclasses(tmp_path: Path) -> None:
     assert register_workload_file(str(file)) == ("tickets_with_data",)
 
 
+@pytest.mark.thorough
 def test_user_workload_keeps_a_name_that_a_later_release_gave_to_a_built_in_one(tmp_path: Path) -> None:
     file = tmp_path / "mine.py"
     file.write_text(make_ticket_workload_source("watch"))

@@ -163,6 +163,7 @@ def test_next_installer_is_tried_if_one_fails(monkeypatch: pytest.MonkeyPatch, t
         )
 
 
+@pytest.mark.thorough
 @pytest.mark.docker
 @pytest.mark.slow
 def test_image_is_built_once_and_then_reused(tmp_path: Path, engine: Any) -> None:

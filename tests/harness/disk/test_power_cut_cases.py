@@ -151,6 +151,7 @@ def test_msync_is_a_crash_point(node: Node) -> None:
     assert node.disks.trap_state("n1").seen == ("sync f",)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "calls, is_reported",
     [("ftruncate(p, 2); fsync(p)", False), ("read(p, 1)", False), ("fsync(p); write(p, b'x')", True)],

@@ -70,6 +70,7 @@ def evaluate(tmp_path, disks):
         yield evaluate_in_program
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.skipif(not CAN_CUT_WRITES, reason="short writes need Linux 5.19")
 @pytest.mark.parametrize(
     "write, position",

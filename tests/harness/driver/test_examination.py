@@ -110,6 +110,7 @@ def test_lag_is_a_stale_read_and_no_loss(until_seconds: float, observation: str)
     assert examined.errors == {"n3": "refused"}
 
 
+@pytest.mark.thorough
 def test_loss_in_all_workloads_is_one_finding() -> None:
     def forget_everything(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
         if 2.3 < seconds < 2.6:
@@ -161,6 +162,7 @@ def test_correct_store_is_not_awaited_after_a_delete() -> None:
         assert measure_seconds(run_store(serve_deletes, stops=False, plan=plan)) < 2
 
 
+@pytest.mark.thorough
 def test_stopped_run_with_many_keys_awaits_a_common_lag_in_all_of_them() -> None:
     old_state: dict[str, Any] = {}
 
@@ -254,6 +256,7 @@ def test_single_wrong_final_read_of_the_only_node_is_no_loss(wrong_read: int) ->
     assert [finding.rule for finding in findings if finding.is_violation] == ["stale-read"]
 
 
+@pytest.mark.thorough
 def test_round_that_the_deadline_cuts_short_does_not_restart_the_wait() -> None:
     plan = replace(PLAN, recovery_seconds=6.0)
     history = run_store(lag_at_n1(math.inf), stops=False, plan=plan).history
@@ -288,7 +291,7 @@ def list_rules(log):
     return {finding.rule for finding in analyze_run(log).findings if finding.is_violation}
 
 
-@pytest.mark.sampled(every=5)
+@pytest.mark.sampled(every=20)
 @pytest.mark.parametrize("stops", [True, False])
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("workload, share", [("append", 0.1), ("append", 0.6), ("register", 0.3), ("set", 0.2)])

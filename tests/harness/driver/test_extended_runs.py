@@ -68,6 +68,7 @@ def load_invocation_times(result: RunResult) -> list[int]:
     ]
 
 
+@pytest.mark.thorough
 def test_run_with_unmet_criterion_is_extended_until_it_is_met(
     make_run: Callable[..., RunResult], progress: RecordingProgress
 ) -> None:
@@ -95,6 +96,7 @@ def test_run_with_unmet_criterion_is_extended_until_it_is_met(
     assert [entry["id"] for entry in planned] == [entry.id for entry in stored.faults[:-1]]
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("without_reports")
 def test_replay_of_extended_run_has_all_its_faults_and_operations(
     make_run: Callable[..., RunResult], progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -111,6 +113,7 @@ def test_replay_of_extended_run_has_all_its_faults_and_operations(
     assert load_invocation_times(replayed) == load_invocation_times(result)
 
 
+@pytest.mark.thorough
 def test_run_is_extended_to_at_most_twice_its_length(make_run: Callable[..., RunResult]) -> None:
     cluster = FakeCluster()
     cluster.kills_miss_leader_until_ns = 99 * SECOND
@@ -179,6 +182,7 @@ def test_unresponsive_cluster_gets_no_extension(make_run: Callable[..., RunResul
     assert (result.outcome, result.extended_seconds) == ("violation", 0), result.reasons
 
 
+@pytest.mark.thorough
 def test_unavailability_under_planned_faults_cannot_be_made_up_by_an_extension(
     make_run: Callable[..., RunResult],
 ) -> None:

@@ -59,6 +59,7 @@ def simulate_failover(workloads, target):
     return log, log.steps_by_phase(kill.id)[FaultPhase.INSTALLED].at
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("target", ["leader", "all"])
 def test_a_new_leader_serves_reads_before_any_update(target):
     log, killed_ns = simulate_failover(("append", "register", "ordered", "lock"), target)

@@ -144,6 +144,7 @@ def test_earlier_results_need_not_have_their_earlier_revision(monkeypatch: pytes
     assert 0 < log.history[-1]["t"] - log.last_heal_ns < SECOND // 10
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("lag_seconds", [0, 2])
 def test_earlier_loss_is_not_waited_for_again_but_a_new_lag_is(lag_seconds: int) -> None:
     def respond(request: OperationRequest, state: dict[str, Any], seconds: float) -> OperationAttempt:
@@ -158,6 +159,7 @@ def test_earlier_loss_is_not_waited_for_again_but_a_new_lag_is(lag_seconds: int)
     assert "lost-update" in list_violations(log)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("workload", ["g-counter", "g-set", "set"])
 def test_loss_is_told_from_a_wait_for_an_update_without_a_register(workload: str) -> None:
     updated_at = []

@@ -101,6 +101,7 @@ def test_the_changed_keys_are_read_before_the_next_fault_and_before_they_change_
         assert event["type"] != "invoke" or event["f"] == "read" or event["key"] not in unread
 
 
+@pytest.mark.thorough
 def test_a_written_and_a_deleted_key_stay_cold():
     scenario = make_scenario()
     cold_kinds = []
@@ -111,6 +112,7 @@ def test_a_written_and_a_deleted_key_stay_cold():
     assert all(cold_kinds[1].count(is_deleted) > cold_kinds[0].count(is_deleted) for is_deleted in (False, True))
 
 
+@pytest.mark.thorough
 def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_reads():
     scenario = make_scenario()
     log, _ = run(scenario, followers_serve=False)
@@ -123,6 +125,7 @@ def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_rea
         assert find_missed_updates(each).keys() <= {event["key"] for event in list_reads_at_n3(each, 5 * SECOND)}
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "changes, is_search",
     [

@@ -99,6 +99,7 @@ def test_memory_and_folder_recordings_store_the_same_history_and_faults(tmp_path
         assert json.loads(json.dumps(recorded)) == read_run_file(folder, name)
 
 
+@pytest.mark.thorough
 def test_memory_recording_subscribes_only_to_required_node_events(tmp_path: Path) -> None:
     """Each subscribed event costs one iteration of the loop, which slows down seed searches."""
     cluster = FakeCluster()
@@ -118,6 +119,7 @@ def test_memory_recording_subscribes_only_to_required_node_events(tmp_path: Path
     assert "appended" not in cluster.subscribed_kinds
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", seeds(3))
 def test_choice_of_recording_does_not_change_a_simulated_run(tmp_path: Path, seed: int) -> None:
     plan = make_plan(seed)
@@ -230,6 +232,7 @@ def make_followers_lag(cluster: FakeCluster, seconds: float) -> None:
     cluster.respond = respond
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seconds, verdict", [(4.0, "valid"), (60.0, "invalid")])
 def test_lagging_nodes_get_the_recovery_timeout_to_converge(seconds: float, verdict: str) -> None:
     plan = msgspec.structs.replace(PLAN, workloads=("g-set",), recovery_seconds=6.0)
@@ -376,6 +379,7 @@ def test_reads_at_nodes_with_an_unhealed_fault_are_not_final() -> None:
     assert responding_nodes == set(PLAN.node_ids) - targets != set(PLAN.node_ids)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("promises, starts_new_process", [("sessions", True), ("linearizable", False)])
 def test_failed_connection_starts_a_new_process_only_under_session_guarantees(
     promises: str, *, starts_new_process: bool
@@ -415,6 +419,7 @@ def test_final_reads_use_the_home_node_only_if_the_store_is_not_linearizable(
     assert log.unread_keys == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seconds, replaced", [(4, 1), (100, 0)])
 def test_partition_of_the_leader_is_prolonged_until_it_is_replaced(seconds: int, replaced: int) -> None:
     """Clients then use both leaders for a while. If no node takes over, the fault still ends."""
@@ -440,6 +445,7 @@ def test_partition_of_the_leader_is_prolonged_until_it_is_replaced(seconds: int,
     assert log.time_scale == pytest.approx(seconds if replaced else 1, abs=0.2)
 
 
+@pytest.mark.thorough
 def test_only_real_time_clusters_get_long_timeout_and_read_only_clients() -> None:
     """One client in eight gets a tenfold timeout. Simulated clients must not, because that would change all seeds."""
     long_timeout_workers, updating_workers = {}, {}

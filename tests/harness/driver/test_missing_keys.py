@@ -82,8 +82,9 @@ def test_verdict_warns_if_missing_keys_went_untested(outcome: str) -> None:
     assert ("missing key" in " ".join(verdict.warnings)) == (outcome == "info")
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["CreatesKey", pytest.param("RaisesKeyError", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("name", ["CreatesKey", "RaisesKeyError"])
 def test_adapter_check_names_the_problem_and_lets_the_adapter_run(name: str) -> None:
     adapter = find_and_set_up_adapter(f"{ADAPTERS}:{name}", "", {"cluster": "local", "seed": 1}, print)
     steps = [step for step in list_steps() if step.description.startswith("comparing and setting")]

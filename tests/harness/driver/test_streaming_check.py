@@ -24,6 +24,7 @@ def format_event(workload: str, process: int, kind: str, f: str, value: Any = No
     return json.dumps(fields) + "\n"
 
 
+@pytest.mark.thorough
 def test_checker_process_exits_when_it_finds_a_violation(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     invocations = format_event("register", 0, "invoke", "write", 1) + format_event("append", 1, "invoke", "append", 1)

@@ -78,6 +78,7 @@ def second_election() -> tuple[int, str]:
     return events[1]["t"], events[1]["node"]
 
 
+@pytest.mark.thorough
 def test_fixed_time_becomes_a_trigger_on_the_preceding_event_with_the_same_offset(
     second_election: tuple[int, str],
 ) -> None:
@@ -108,6 +109,7 @@ def test_trigger_on_a_count_of_commits_is_replaced(second_election: tuple[int, s
     assert result.rate_with_triggers.failed > 0
 
 
+@pytest.mark.thorough
 def test_exported_scenario_fails_under_the_conditions_of_a_real_cluster(second_election: tuple[int, str]) -> None:
     original = make_scenario(
         make_leader_partition(), make_kill(second_election[0] + 30 * MILLISECOND, second_election[1])

@@ -120,6 +120,7 @@ def test_replay_command_reproduces_the_failure_and_the_trace(
     assert "splitbrain replay" in printed
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("without_reports")
 def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
     original_run: RunResult, tmp_path: Path
@@ -134,6 +135,7 @@ def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
     assert correct_replay.outcome != Outcome.VIOLATION
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("without_reports")
 def test_printed_replay_command_names_the_run_by_its_path(
     original_run: RunResult, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -15,7 +15,6 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
-from tests.support.sampling import tiered_params
 
 # A group has at most one fault type that kills nodes. Power cuts run alone, because other faults need running nodes.
 CONCURRENT_GROUPS = (
@@ -77,10 +76,11 @@ def test_groups_cover_every_schedulable_fault_type() -> None:
     assert {fault_type for fault_types in CONCURRENT_GROUPS for fault_type in fault_types} == set(BUILTIN_STORE_TYPES)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "fault_types",
-    tiered_params((group for group in CONCURRENT_GROUPS if len(group) > 1), gate=CONCURRENT_GROUPS[:1]),
+    [group for group in CONCURRENT_GROUPS if len(group) > 1],
     ids=",".join,
 )
 def test_concurrent_fault_types_all_take_effect_on_local_nodes(fault_types: tuple[str, ...], tmp_path: Path) -> None:

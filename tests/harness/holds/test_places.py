@@ -111,6 +111,7 @@ def test_places_are_at_the_instructions_that_go_disassembles(program):
         assert program.read_bytes().startswith(code[min(code) + place.offset], offset)
 
 
+@pytest.mark.thorough
 def test_place_is_found_again_after_a_rebuild_unless_its_function_is_gone(tmp_path):
     places = list_places(build(tmp_path)).values()
     (stored,) = (place for place in places if place.kind is PlaceKind.AFTER_ATOMIC)

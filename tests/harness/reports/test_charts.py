@@ -16,6 +16,7 @@ from splitbrain.harness.reports.templates import _html_environment
 from tests.support.source_tree import ROOT
 
 
+@pytest.mark.thorough
 def test_charts_conform_to_the_vega_lite_schema() -> None:
     charts = build_charts(read_run(ROOT / "results" / "sample"))
     assert set(charts) == {"rate", "latency"}

@@ -53,6 +53,7 @@ def run_with_known_exit(monkeypatch, plan):
     return run
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_needed, earliest, latest", [(False, 30, 31), (True, 8, 15)])
 def test_run_goes_on_only_while_the_other_nodes_serve(run_with_known_exit, is_needed, earliest, latest):
     cluster = make_cluster("bad checksum", is_needed=is_needed)
@@ -65,6 +66,7 @@ def test_run_goes_on_only_while_the_other_nodes_serve(run_with_known_exit, is_ne
     assert "liveness was not checked" in violation.evidence
 
 
+@pytest.mark.thorough
 def test_unknown_reason_gets_only_a_declared_timeout(make_run, tmp_path):
     (tmp_path / "store.py").write_text(ADAPTER)
     cluster = make_cluster("out of paper", is_needed=True)
@@ -73,12 +75,14 @@ def test_unknown_reason_gets_only_a_declared_timeout(make_run, tmp_path):
     assert 23 <= cluster.now() / SECOND <= 30
 
 
+@pytest.mark.thorough
 def test_long_run_ends_after_the_whole_wait(make_run):
     cluster = make_cluster("out of paper", is_needed=True)
     assert make_run(cluster, faults=(), seconds=300.0, rate=2.0).outcome == "violation"
     assert 143 <= cluster.now() / SECOND <= 155
 
 
+@pytest.mark.thorough
 def test_surviving_nodes_are_still_read(run_with_known_exit):
     result = run_with_known_exit(make_cluster("bad checksum", loses_data=True))
     assert {finding.check for finding in result.findings if finding.is_violation} == {"exit", "history"}
@@ -126,6 +130,7 @@ def test_known_failed_start_is_abandoned(is_abandoned, plan, message, mark, expe
     assert is_abandoned(message, run_plan, plan, known=[Failure(mark)]) == expected
 
 
+@pytest.mark.thorough
 def test_failed_start_gets_the_whole_wait_only_once(is_abandoned, make_run, plan):
     first = make_run(make_cluster("out of paper"), faults=(), rate=10.0)
     assert is_abandoned("out of paper", run_plan, plan, earlier_results=[first])

@@ -24,6 +24,7 @@ def write_adapter(folder, body):
     return str(path)
 
 
+@pytest.mark.thorough
 def test_warning_of_the_checker_stands_next_to_the_pass(make_run, capsys):
     cluster = FakeCluster()
     cluster.respond = lambda request, state: correct_response(

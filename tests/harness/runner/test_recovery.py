@@ -44,6 +44,7 @@ def make_cluster(failing, seconds, since_ns=PAUSE.at):
     return cluster
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("failing, rule", [(UPDATES, "updates"), ({"append"}, "updates"), (READS | UPDATES, "reads")])
 def test_store_that_never_recovers_is_told_the_wait_and_how_to_raise_it(make_run, failing, rule):
     result = make_run(make_cluster(failing, math.inf), **FAULTS)
@@ -80,6 +81,7 @@ def test_updates_that_never_worked_neither_pass_nor_accuse_the_store(make_run):
     assert "updates after the last fault" in {finding.subject for finding in result.findings}
 
 
+@pytest.mark.thorough
 def test_replay_shows_missing_updates_again(make_run, tmp_path, monkeypatch):
     original = make_run(make_cluster(UPDATES, math.inf), **FAULTS)
     scenario = load_run_or_scenario_to_replay(tmp_path, str(Path(original.run))).scenario
@@ -106,6 +108,7 @@ def test_kind_of_operation_that_does_not_come_back_is_a_caveat(make_run):
     assert any("no cas succeeded after the last fault" in caveat for caveat in result.caveats)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "options", [{"workloads": ("cas",), "rate": 10.0}, {"seconds": 60.0}], ids=["updates", "reads"]
 )

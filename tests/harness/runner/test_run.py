@@ -85,6 +85,7 @@ def test_correct_store_passes_and_leaves_a_complete_run_folder(make_run: MakeRun
     assert find_run_folder(tmp_path, "latest") == folder
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("loses_updates", [False, True], ids=["pass", "violation"])
 @pytest.mark.usefixtures("without_reports")
 def test_node_data_is_kept_unless_the_run_passed(
@@ -104,6 +105,7 @@ def test_node_data_is_kept_unless_the_run_passed(
     assert (Path(result.run) / "nodes" / "n1" / "data").exists() == loses_updates
 
 
+@pytest.mark.thorough
 def test_run_is_listed_in_the_index(make_run: MakeRun, tmp_path: Path) -> None:
     first, second = (make_run(FakeCluster(), seed=seed, rate=20.0, with_report=True) for seed in (1, 2))
     page = (tmp_path / "index.html").read_text()
@@ -138,6 +140,7 @@ def test_history_has_one_invocation_and_one_completion_per_operation_in_time_ord
     assert all(types in (["invoke", "ok"], ["invoke", "fail"]) for types in by_op.values())
 
 
+@pytest.mark.thorough
 def test_load_is_open_loop_at_the_requested_rate(make_run: MakeRun) -> None:
     events = read_run_file(make_run(FakeCluster(), rate=200.0), "history.jsonl")
     invoked = [event for event in events if event["type"] == "invoke" and event["t"] < 12 * SECOND]
@@ -221,6 +224,7 @@ def test_kill_of_the_leader_waits_for_a_leader_until_its_end(
     assert [at for at, _ in cluster.injected] == [first.at, elected if elects else end]
 
 
+@pytest.mark.thorough
 def test_client_operations_can_trigger_faults(make_run: MakeRun, monkeypatch: pytest.MonkeyPatch) -> None:
     after_500_ms = Trigger(on="installed", after=500 * MILLISECOND)
     use_schedule(
@@ -241,6 +245,7 @@ def test_client_operations_can_trigger_faults(make_run: MakeRun, monkeypatch: py
     assert result.outcome == "pass", result.reasons
 
 
+@pytest.mark.thorough
 def test_unreached_trigger_is_reported_and_an_extra_fault_replaces_it(
     make_run: MakeRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -285,6 +290,7 @@ def test_broken_invariant_reported_by_the_cluster_ends_the_run(make_run: MakeRun
     assert read_run_file(result, "history.jsonl")[-1]["t"] < 5 * SECOND
 
 
+@pytest.mark.thorough
 def test_leader_kills_without_elections_make_the_run_inconclusive(make_run: MakeRun) -> None:
     cluster = FakeCluster()
     cluster.elects_leaders = False
@@ -323,6 +329,7 @@ def test_lost_append_is_a_violation_with_a_counterexample(make_run: MakeRun, tmp
     assert (folder / "counterexample" / "explain.md").exists()
 
 
+@pytest.mark.thorough
 def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_dir, "MAX_NODE_FILES_BYTES", 1000)
     messages: list[str] = []
@@ -402,6 +409,7 @@ def test_any_garbage_read_result_is_a_violation(make_run: MakeRun, garbage: obje
     assert make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0).outcome == "violation"
 
 
+@pytest.mark.thorough
 def test_responses_without_values_do_not_end_the_run(make_run: MakeRun) -> None:
     def respond_without_body(request: OperationRequest, state: dict[str, Any]) -> OperationAttempt:
         return msgspec.structs.replace(correct_response(request, state), body={})
@@ -523,6 +531,7 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
         assert "; its last lines: out of paper; exit status 3 at 3.0 s" in result.reasons[0]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("crashed", [True, False])
 def test_crash_loop_ends_the_run_early_only_if_the_node_had_served(make_run: MakeRun, *, crashed: bool) -> None:
     """A node that has never accepted connections may still come up, so it gets the whole recovery timeout."""
@@ -742,6 +751,7 @@ def test_node_that_serves_no_final_read_is_a_liveness_violation(make_run: MakeRu
     assert (last["name"], last["met"]) == ("final reads at every node", False)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("all_served_before, outcome", [(True, "violation"), (False, "pass")])
 def test_unavailable_response_counts_as_a_redirect_only_if_followers_never_served(
     make_run: MakeRun, *, all_served_before: bool, outcome: str

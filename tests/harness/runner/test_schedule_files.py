@@ -28,6 +28,7 @@ def run_schedule(make_run, tmp_path):
     return run
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "at_seconds",
     [

@@ -66,6 +66,7 @@ def run(splitbrain, tmp_path, monkeypatch):
     return run_and_search
 
 
+@pytest.mark.thorough
 @pytest.mark.usefixtures("without_reports")
 def test_a_failed_start_and_its_replays(run, tmp_path):
     output = run(

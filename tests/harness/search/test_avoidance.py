@@ -68,12 +68,14 @@ def test_the_search_learns_what_a_failure_needs_and_does_without_it_in_two_of_th
     assert count_failed(history, last=9) == 3
 
 
+@pytest.mark.thorough
 def test_all_values_of_a_setting_that_give_a_failure_are_avoided_together():
     bug = Failure(LOSS, ConditionSet(settings=("cache=tiny", "cache=small")))
     history = search([bug], range(24), suspects=KILL, varied={"cache": ("tiny", "small", "large")})
     assert count_failed(history, last=12) == 4
 
 
+@pytest.mark.thorough
 def test_two_faults_of_which_either_is_enough_are_avoided_together():
     history = search([Failure(LOSS, ConditionSet(faults=(name,))) for name in ("pause", "clock")], range(21))
     assert count_failed(history, last=9) == 3
@@ -90,6 +92,7 @@ def test_two_failures_each_get_their_own_condition_and_are_avoided_together():
     assert count_failed(history, last=6) == 2
 
 
+@pytest.mark.thorough
 def test_the_same_anomaly_without_the_needed_condition_is_another_failure():
     history = search([Failure(LOSS, POWER)], range(12))
     search([Failure(LOSS, KILL)], range(12, 15), history=history)
@@ -127,6 +130,7 @@ def test_what_the_user_has_fixed_is_not_avoided(needs, fixed):
     assert count_failed(search(bugs, range(6), known=bugs, plan=replace(PLAN, **fixed)), last=6) == 6
 
 
+@pytest.mark.thorough
 def test_a_failure_that_has_gone_is_no_longer_avoided():
     history = search([Failure(LOSS, POWER)], range(9))
     assert any(steer_plan(replace(PLAN, seed=seed), history, (), {}).avoided for seed in range(3))

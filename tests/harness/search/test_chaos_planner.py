@@ -134,6 +134,7 @@ def test_long_excluded_fault_type_does_not_take_all_the_time():
     assert {fault.family for fault in faults if fault.at < 20 * SECOND} > {"crash"}
 
 
+@pytest.mark.thorough
 def test_opt_in_kind_runs_only_if_named_and_then_in_every_run(long_search):
     assert "power:unsynced-names" not in long_search.kinds
     for seed in range(10):

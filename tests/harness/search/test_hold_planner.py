@@ -58,6 +58,7 @@ def test_holds_last_as_long_as_the_crash_that_they_accompany_and_the_next_fault_
     assert timing.fault_to_prolong("hold", 20) is None
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "plan, kinds",
     [

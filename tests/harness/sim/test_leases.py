@@ -46,6 +46,7 @@ def make_slow_leader_scenario(lease_drift: int, seed: int) -> Scenario:
     return Scenario(plan, Conditions(limits=limits, host=HostConditions(drift_ppm=0)), faults, operations)
 
 
+@pytest.mark.thorough
 def test_clock_beyond_the_drift_bound_violates_the_lease_and_causes_stale_reads() -> None:
     scenarios = [make_slow_leader_scenario(INSUFFICIENT_DRIFT_BOUND_PPM, seed) for seed in range(5)]
     assert FailedCheck(Check.INVARIANT, "lease-kept") in (simulate(scenario).failure for scenario in scenarios)
@@ -75,6 +76,7 @@ def test_node_that_granted_no_lease_may_start_an_election() -> None:
     assert simulate(generate_scenario(plan)).failure is None
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("strategy", ["storm", "swarm", "uniform"])
 def test_chaos_keeps_clocks_within_the_drift_bound_in_runs_with_leases(strategy: str) -> None:
     plans = [Plan(cluster="sim", faults=("chaos",), strategy=strategy, seed=seed) for seed in range(400)]

@@ -41,6 +41,7 @@ def test_chaos_with_membership_changes_has_no_violation_and_hits_the_membership_
     assert set(coverage.runs_by_probe) >= MEMBERSHIP_PROBES
 
 
+@pytest.mark.thorough
 def test_cluster_with_a_single_founder_adds_the_other_nodes_and_passes() -> None:
     scenario = list_scenarios_with_membership_changes()[0]
     conditions = msgspec.structs.replace(scenario.conditions, founders=1)

@@ -39,6 +39,7 @@ def make_failing_plan(out: Path) -> Plan:
     return Plan(cluster="sim", faults=("chaos",), build="bug:vote-twice", seed=seed, out=str(out))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", seeds(3, 6))
 def test_traced_run_has_the_same_hash_and_its_causes_precede_their_effects(seed: int) -> None:
     records, trace_hash = record_trace(seed)

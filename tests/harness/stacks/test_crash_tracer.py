@@ -42,6 +42,7 @@ def list_functions(stack, module):
     return [frame.function for frame in stack.frames if frame.module == str(module)]
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "arguments, status, functions",
     [

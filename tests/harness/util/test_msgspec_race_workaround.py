@@ -21,6 +21,7 @@ print(calls)
 """
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "module, name",
     [

@@ -260,7 +260,8 @@ class RandomStore:
         self.events += [{**common, "type": "invoke"}, {**common, "type": "ok", "value": result}]
 
 
-@pytest.mark.parametrize("kept_versions", tiered_params([None, 1, 3], gate=[None, 1]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("kept_versions", [None, 1, 3])
 def test_random_history_of_a_correct_store_is_valid_at_every_moment(kept_versions: int | None) -> None:
     for seed in seeds(100):
         events = RandomStore(seed, kept_versions).generate()

@@ -28,6 +28,7 @@ def test_program_is_built_and_is_part_of_the_digest(tmp_path: Path) -> None:
     assert source.with_name("c").read_text() == "2"
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "arguments, message",
     [

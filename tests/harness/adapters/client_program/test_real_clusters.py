@@ -51,13 +51,14 @@ def forbid_namespaces(*_: Any) -> None:
     raise HostError("the test forbids namespaces")
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "network",
     [
         "namespaces",
-        pytest.param("proxy", marks=pytest.mark.thorough),
-        pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.thorough]),
+        "proxy",
+        pytest.param("docker", marks=pytest.mark.docker),
     ],
 )
 def test_static_go_program_is_on_its_nodes_side_of_a_partition(

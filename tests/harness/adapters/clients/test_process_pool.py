@@ -83,6 +83,7 @@ def n1_clients(nodes: ScriptedNodes, tmp_path: Path) -> Iterator[RunningClients]
         yield clients
 
 
+@pytest.mark.thorough
 def test_worker_w_reads_at_node_w_mod_n(nodes: ScriptedNodes, clients: RunningClients) -> None:
     completions = [clients.read(worker) for worker in range(WORKER_COUNT)]
     assert [completion.attempts[0].body for completion in completions] == [{"value": 7}] * WORKER_COUNT
@@ -111,6 +112,7 @@ def test_reports_can_be_polled_after_the_clients_have_ended(n1_clients: RunningC
     assert n1_clients.reports.poll(0) == []
 
 
+@pytest.mark.thorough
 def test_the_death_of_a_client_process_is_reported_and_its_workers_are_refused(
     clients: RunningClients, tmp_path: Path
 ) -> None:

@@ -31,15 +31,13 @@ def find_files(system):
     return find_files_in_start_commands(adapter.choice, adapter.capabilities)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "argv",
     [
-        pytest.param(
-            '["python3", Path(__file__).with_name("server.txt"), node.data / "shop.conf", nodes[2].address]',
-            marks=pytest.mark.thorough,
-        ),
+        '["python3", Path(__file__).with_name("server.txt"), node.data / "shop.conf", nodes[2].address]',
         '["sh", "-c", f"exec {Path(__file__).parent}/server.txt --data={node.data}"]',
-        pytest.param('["java", f"-cp={Path(__file__).parent}/server.txt:/nothing"]', marks=pytest.mark.thorough),
+        '["java", f"-cp={Path(__file__).parent}/server.txt:/nothing"]',
     ],
 )
 def test_the_digest_changes_when_a_file_in_the_command_line_changes(argv: str, tmp_path: Path) -> None:

@@ -232,6 +232,7 @@ def test_status_200_without_a_result_is_no_success(store, server, node, response
         assert not isinstance(caught.value, NotDone)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("access_key", ["given", ""])
 def test_the_environment_and_redirects_are_not_used(server, tmp_path, access_key):
     (tmp_path / ".aws").mkdir()

@@ -75,6 +75,7 @@ def plan(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Plan:
     return Plan(workloads=("append",), faults=("kill",), seconds=10.0, rate=60.0, concurrency=5, out=str(tmp_path))
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_buggy_build_fails_the_comparison_and_the_results_are_written(plan: Plan) -> None:
     comparison = compare_builds(ComparisonSpec(plan, "current", BUGGY_BUILD, (1, 2)), SilentProgress(), run_plan)
@@ -132,9 +133,10 @@ def test_invalid_comparison_is_rejected_before_anything_is_written(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "requested_seconds, faults, expected_seconds",
-    [(0.0, ("kill",), 27.0), pytest.param(0.0, (), 15.0, marks=pytest.mark.thorough), (20.0, ("kill",), 20.0)],
+    [(0.0, ("kill",), 27.0), (0.0, (), 15.0), (20.0, ("kill",), 20.0)],
 )
 def test_slow_store_gets_more_time_for_its_faults(
     tmp_path: Path, requested_seconds: float, faults: tuple[str, ...], expected_seconds: float
@@ -178,6 +180,7 @@ def test_only_two_values_of_a_declared_setting_are_no_builds(
     assert (plan_b.build, plan_b.options) == (build, options)
 
 
+@pytest.mark.thorough
 def test_compared_setting_is_validated(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="--set must not give it too"):
         recognize(tmp_path, "sync=yes", "sync=no", "sync=no")

@@ -151,6 +151,7 @@ def test_pool_respects_the_affinity(monkeypatch):
     wait_for_all_results(pool)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("limit_bytes, has_room", [(2**28, False), (2**36, True)])
 def test_each_store_is_measured_and_must_fit_into_the_memory(tmp_path, monkeypatch, limit_bytes, has_room):
     def run_job(job):

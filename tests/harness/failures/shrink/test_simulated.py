@@ -128,6 +128,7 @@ def test_candidate_with_a_different_failure_does_not_count() -> None:
     assert salt_if_accepted(scenario, failure, [FailureRate(13, 12)]) is None
 
 
+@pytest.mark.thorough
 def test_exhausted_budget_returns_the_best_scenario_so_far_as_not_minimal(original: Scenario) -> None:
     result = shrink_simulated_run(original, 0.01, SilentProgress())
     assert result.ended_by == ShrinkEnd.BUDGET

@@ -82,7 +82,8 @@ def test_correct_store_passes_each_simulated_compound_fault(kind, rate):
     assert used_types - {None} <= COMPOUND_FAULTS[kind].fault_types, "`chaos,-TYPE` relies on these"
 
 
-@pytest.mark.parametrize("nodes", tiered_params([3, 5], gate=[3]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("kind", ["deposed-leader", "relapse"])
 def test_promoted_node_is_the_last_leader(kind, nodes):
     steps = read_script_steps(simulate_compound_fault(kind, nodes=nodes, seconds_per_fault=4.0, rate=20.0))
@@ -123,6 +124,7 @@ def test_wait_for_successor_ignores_claim_of_returning_leader():
         wait.send(None)
 
 
+@pytest.mark.thorough
 def test_compound_fault_that_is_cut_short_undoes_its_faults():
     run = simulate_compound_fault("relapse", seconds_per_fault=0.5)
     assert read_script_steps(run)[-1].startswith("started ")
@@ -134,7 +136,7 @@ def test_compound_fault_with_same_parameters_takes_same_steps():
     assert read_script_steps(first) == read_script_steps(second)
 
 
-@pytest.mark.sampled(every=3)
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "kind, bug",
     [

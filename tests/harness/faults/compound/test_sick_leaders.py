@@ -123,6 +123,7 @@ def test_only_a_schedule_file_repeats_an_outage_within_a_run(stuck):
     assert not would_repeat_outage(stuck, HUNG_DISK)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seconds, fingerprint", [(REPEAT_AFTER_SECONDS + 1, "old"), (1, "new")])
 def test_chaos_repeats_an_outage_only_much_later_or_with_a_changed_store(stuck, seconds, fingerprint):
     history = SearchHistory()

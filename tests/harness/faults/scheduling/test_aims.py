@@ -95,6 +95,7 @@ def test_most_faults_hit_a_store_that_has_no_other_fault():
     assert {fault.family for fault in faults[:4]} == {"partition", "kill", "power", "pause"}
 
 
+@pytest.mark.thorough
 def test_a_role_that_is_not_durable_is_killed_only_if_it_is_named():
     assert {fault.parameters["role"] for fault in schedule(SHOP, "kill", "power")} == {"db", "app"}
     for faults, is_killed in ((NO_OPERATOR_FAULTS, False), ((*NO_OPERATOR_FAULTS, "kill:cache"), True)):

@@ -20,7 +20,6 @@ from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
-from tests.support.sampling import tiered_params
 
 ELECTION_NS = 5 * SECOND
 TUTORIAL_PLAN = Plan(nodes=3, faults=("partition", "kill", "pause", "power"), seconds=60.0, rate=30.0, concurrency=6)
@@ -59,8 +58,9 @@ def run_loop_with_schedule(plan, cluster):
     return log
 
 
-@pytest.mark.parametrize("seconds", tiered_params([30.0, 60.0], gate=[30.0]))
-@pytest.mark.parametrize("seed", tiered_params([1, 2, 3, 4, 5], gate=[1]))
+@pytest.mark.thorough
+@pytest.mark.parametrize("seconds", [30.0, 60.0])
+@pytest.mark.parametrize("seed", [1, 2, 3, 4, 5])
 def test_slow_cluster_gets_time_to_recover_between_faults(seed, seconds):
     cluster = SlowElectionCluster()
     log = run_loop_with_schedule(msgspec.structs.replace(TUTORIAL_PLAN, seed=seed, seconds=seconds), cluster)

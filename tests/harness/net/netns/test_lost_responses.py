@@ -88,6 +88,7 @@ def test_request_arrives_once_and_its_response_only_after_the_fault_ends(echo: E
     assert echo.read_log("server").count("first") == 1
 
 
+@pytest.mark.thorough
 def test_connection_reset_reaches_the_client_while_responses_are_dropped(echo: EchoFixture) -> None:
     echo.network.drop_responses([echo.response_pair], 0)
     echo.send_request("second")
@@ -96,6 +97,7 @@ def test_connection_reset_reaches_the_client_while_responses_are_dropped(echo: E
     wait_until(lambda: echo.read_log("second") == ["connected", "ConnectionResetError"])
 
 
+@pytest.mark.thorough
 def test_responses_to_other_addresses_are_not_dropped(echo: EchoFixture) -> None:
     echo.network.drop_responses([(echo.server_address, echo.daemon.address(FIRST_CLIENT_OCTET + 1))], 0)
     echo.send_request("third")
@@ -103,6 +105,7 @@ def test_responses_to_other_addresses_are_not_dropped(echo: EchoFixture) -> None
     assert list(echo.network.stop_dropping_responses().values()) == [0]
 
 
+@pytest.mark.thorough
 def test_allowed_number_of_responses_passes_before_the_first_is_dropped(echo: EchoFixture) -> None:
     echo.network.drop_responses([echo.response_pair], 2)
     for request in ("allowed-1", "allowed-2"):

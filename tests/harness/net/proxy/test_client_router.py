@@ -151,6 +151,7 @@ def test_rejected_seccomp_filter_is_reported(tmp_path: Path) -> None:
     assert result.returncode == 1
 
 
+@pytest.mark.thorough
 def test_docker_cluster_without_its_bridge_and_seccomp_runs_plain_clients(tmp_path: Path) -> None:
     """The backend runs inside a wrapper here, so it cannot get a seccomp listener."""
     (tmp_path / "client.py").write_text(BACKEND_MODULE)

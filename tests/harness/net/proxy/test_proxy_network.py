@@ -419,6 +419,7 @@ ProxyNetwork(sys.stderr.buffer, print)
 """
 
 
+@pytest.mark.thorough
 def test_rejected_seccomp_filter_is_reported_with_the_error_of_the_kernel(proxy: ProxyFixture) -> None:
     """The kernel allows only one seccomp listener for a process, so a proxy network inside another one fails."""
     nested = proxy.start_program(proxy.client_address, [sys.executable, "-P", "-c", NESTED_PROXY_SCRIPT], "nested")

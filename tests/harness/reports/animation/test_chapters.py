@@ -49,6 +49,7 @@ def list_step_texts(chapter: Chapter) -> list[str]:
     return [step.text for step in chapter.steps]
 
 
+@pytest.mark.thorough
 def test_election_chapter_runs_from_the_pre_vote_to_the_last_follower(passing_run: Path) -> None:
     texts = list_step_texts(find_chapter(passing_run, "Election of"))
     assert "has had no contact with a leader" in texts[0]

@@ -20,7 +20,7 @@ from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
 from tests.support.sampling import tiered_params
 
-pytestmark = [pytest.mark.browser, pytest.mark.slow]
+pytestmark = [pytest.mark.browser, pytest.mark.thorough]
 
 HOSTILE_HTML = "</script><img src=x onerror=alert(1)>"
 PLAYER_STATE_JS = "document.querySelector('#player').innerText + document.querySelector('#scene').outerHTML"
@@ -54,7 +54,6 @@ def has_no_errors_or_network_requests(opened: BrowserPage) -> bool:
 
 
 @pytest.mark.parametrize("page, width", [("passing_run_page", 1280), ("passing_run_page", 390), ("lessons", 1280)])
-@pytest.mark.thorough
 def test_stepping_back_shows_the_same_states_as_stepping_forward(
     browser: Browser, page: str, width: int, request: pytest.FixtureRequest
 ) -> None:
@@ -136,7 +135,7 @@ def test_violation_opens_at_the_step_that_broke_the_rule(browser: Browser, tmp_p
     assert has_no_errors_or_network_requests(opened)
 
 
-@pytest.mark.parametrize("width", [pytest.param(1280, marks=pytest.mark.thorough), 390])
+@pytest.mark.parametrize("width", [1280, 390])
 def test_black_box_store_shows_leaders_partitions_and_log_lines(browser: Browser, tmp_path: Path, width: int) -> None:
     logs = {"n1": [(2.6, f"lost n2 {HOSTILE_HTML}")], "n2": [(3.15, "applied x = 2 " + "y" * 500)]}
     partition = ("partition", "isolate-leader", isolation_of("n1"), 2.0, 4.0)

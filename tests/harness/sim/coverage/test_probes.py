@@ -267,6 +267,7 @@ def test_figure_8_of_the_paper_hits_both_earlier_term_probes() -> None:
 # --- The coverage table ---
 
 
+@pytest.mark.thorough
 def test_omitting_a_fault_type_removes_its_probes_from_the_hits() -> None:
     full_coverage = Coverage()
     run_faults_on_leader(full_coverage)
@@ -371,7 +372,8 @@ def encode_coverage_of_faulty_run() -> str:
     return json.dumps([coverage.as_dict(), sorted(coverage.states), sorted(coverage.transitions)])
 
 
-@pytest.mark.parametrize("hash_seed", ["0", pytest.param("12345", marks=pytest.mark.thorough)])
+@pytest.mark.thorough
+@pytest.mark.parametrize("hash_seed", ["0", "12345"])
 def test_same_seed_has_the_same_coverage_in_another_process(hash_seed: str) -> None:
     script = "import runpy, sys; print(runpy.run_path(sys.argv[1])['encode_coverage_of_faulty_run']())"
     process = subprocess.run(

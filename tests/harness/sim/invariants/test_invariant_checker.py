@@ -61,6 +61,7 @@ def buggy_rules(bug: str) -> Rules:
 
 
 # Most invariants are checked in several places. The part of the message identifies the check that must fire.
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "rule, message_part, rules",
     [
@@ -124,6 +125,7 @@ def test_buggy_rule_violates_the_matching_invariant(rule: str, message_part: str
     assert str(violation) == f"{rule}: {violation.message}"
 
 
+@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "bug, rule, cause, explanation",
     [
@@ -157,6 +159,7 @@ def test_violation_names_and_explains_its_probable_cause(bug: str, rule: str, ca
     assert find_violation(rule, explanation, rules=buggy_rules(bug)).cause == cause
 
 
+@pytest.mark.thorough
 def test_same_schedules_give_the_same_violations() -> None:
     rules = buggy_rules("truncates-on-reorder")
     first, second = ([str(violation) for violation in islice(find_random_violations(rules=rules), 6)] for _ in range(2))
@@ -187,6 +190,7 @@ def test_nondeterministic_state_machine_violates_same_state() -> None:
     find_violation("same-state", WRONG_STATE_MESSAGE, machine=replace(KEY_VALUE, execute_command=corrupt_fifth_command))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("message_part", [WRONG_STATE_MESSAGE, "a correct state machine gives"])
 def test_request_applied_twice_violates_exactly_once_in_the_state_or_the_response(message_part: str) -> None:
     find_violation("exactly-once", message_part, machine=buggy_build("no-dedup").machine)
