@@ -8,7 +8,6 @@ import gc
 import os
 import shutil
 import signal
-import sys
 from collections import Counter
 from collections.abc import Generator
 
@@ -40,9 +39,6 @@ BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stab
 
 collect_ignore = ["guests"]  # `python -m tests.guests` runs these on other kernels.
 
-# Tests start about a thousand processes. Without cached bytecode, each of them would compile all modules again.
-os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-sys.dont_write_bytecode = False
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # Otherwise numpy starts idle threads that spin in each process.
 gc.set_threshold(20_000)  # Histories are many small objects without cycles.
 
@@ -101,16 +97,15 @@ class UnmarkedSlowTests:
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Uses spare workers only in tiers whose tests wait for clusters, since each worker has to collect all tests.
+    """Uses a second worker per core only where many tests wait for clusters, since each worker collects all tests.
 
     Tests that are named on the command line run in this process, which starts sooner.
     """
     cores = count_available_cores()
     if cores == 1 or config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return 0
-    if config.getoption("thorough") or config.getoption("extra"):
-        return min(2 * cores, MAX_WORKERS)
-    return min(cores if config.getoption("quick") else cores + 1, MAX_WORKERS)
+    workers_per_core = 2 if config.getoption("thorough") or config.getoption("extra") else 1
+    return min(workers_per_core * cores, MAX_WORKERS)
 
 
 class GroupScheduler(LoadGroupScheduling):

@@ -70,6 +70,7 @@ def installed_python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return python
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_every_file_of_the_packages_is_installed(installed_python: Path) -> None:
     (package,) = installed_python.parents[1].glob("lib/python3*/site-packages/splitbrain")
@@ -103,6 +104,7 @@ def test_documented_model_runs_with_only_the_checker_libraries(installed_python:
         assert (process.returncode, process.stderr) == (0, ""), block
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_checker_command_runs_with_only_the_checker_libraries(installed_python: Path, tmp_path: Path) -> None:
     (tmp_path / "stale.jsonl").write_text(INVALID_HISTORY.strip() + "\n")

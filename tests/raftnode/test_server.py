@@ -195,6 +195,7 @@ def test_follower_serves_reads_and_redirects_writes(shared_cluster: LoopbackClus
         assert response.headers["location"] == leader.url + "/kv/a%2Fb"
 
 
+@pytest.mark.thorough
 def test_writes_continue_after_the_leader_is_killed_and_it_catches_up_on_restart(cluster: LoopbackCluster) -> None:
     for number in range(20):
         cluster.request("POST", "/kv/l/append", {"element": number})
@@ -613,6 +614,7 @@ def test_session_limit_is_capped_to_fit_in_a_log_entry() -> None:
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(entry), type=Entry) == entry
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize(
     "changed,message",
     [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import gc
 import shutil
 import subprocess
 import sys
@@ -74,8 +75,11 @@ def _find_imports(nodes: Iterable[ast.AST], parent_package: str) -> Iterator[Imp
 def parse_modules(*folders: str) -> tuple[Module, ...]:
     """Parses every Python file below the folders. The default is all packages, the tests and the benchmarks."""
     folders = folders or (*PACKAGES, *DEVELOPMENT_FOLDERS)
+    gc.collect()  # Unclosed files of earlier tests would not be reported once they are frozen.
     with pause_cycle_collector():
-        return tuple(_parse_module(path) for folder in folders for path in sorted((ROOT / folder).rglob("*.py")))
+        modules = tuple(_parse_module(path) for folder in folders for path in sorted((ROOT / folder).rglob("*.py")))
+        gc.freeze()  # The trees stay cached, and each full collection would take seconds to scan them.
+    return modules
 
 
 @functools.cache

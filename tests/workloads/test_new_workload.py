@@ -107,6 +107,7 @@ def test_final_phase_exposes_a_store_that_drops_its_write(response: OperationAtt
     assert (finding.outcome, finding.check) == (Outcome.VIOLATION, check)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_adapter_check_runs_the_scripts_and_checks_of_the_workload(tmp_path: Path) -> None:
     file = tmp_path / "wrong.py"

@@ -223,6 +223,7 @@ def test_invalid_kv_command_prints_a_one_line_error(kv: RunKv, arguments: list[s
     assert len(output.error.splitlines()) == 1
 
 
+@pytest.mark.thorough
 def test_secure_cluster_requires_its_token_and_certificates(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

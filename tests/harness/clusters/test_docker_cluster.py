@@ -174,6 +174,7 @@ def test_failed_start_leaves_nothing_behind_and_quotes_the_nodes_output(engine, 
     assert not any(str(tmp_path) in str(container.attrs["Mounts"]) for container in engine.containers.list(all=True))
 
 
+@pytest.mark.thorough
 def test_image_build_uses_the_named_image_unchanged(engine):
     tag = ensure_node_image(PROJECT_ROOT, print, engine)
     adapter = find_and_set_up_adapter("splitbrain", f"image:{tag}", DOCKER_SETTINGS, print)

@@ -29,6 +29,7 @@ def write_schedule(folder, *entries):
     return str(file)
 
 
+@pytest.mark.thorough
 @pytest.mark.slow
 def test_faults_hit_their_aims(tmp_path):
     recorder = Recorder()

@@ -153,6 +153,7 @@ def test_children_survive_and_holds_go_on_after_exec(program: Program) -> None:
     program.await_progress()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "end, status",
     [

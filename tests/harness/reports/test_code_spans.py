@@ -25,7 +25,7 @@ def test_log_lines_keep_their_backticks() -> None:
 
 
 @pytest.mark.browser
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.parametrize("write_page", [write_report, write_run_animation_page])
 def test_headline_and_steps_show_names_as_code_and_markup_as_text(browser, tmp_path, write_page) -> None:
     folder = write_broken_invariant_run(tmp_path)

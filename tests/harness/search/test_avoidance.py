@@ -48,7 +48,7 @@ def count_failed(history, last):
     return sum(bool(observation.sightings) for observation in history.observations[-last:])
 
 
-@pytest.mark.sampled(every=4)
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "needs, suspects",
     [

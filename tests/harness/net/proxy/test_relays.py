@@ -91,7 +91,6 @@ def proxy() -> Iterator[RelayFixture]:
     # The sockets of the relays must be collected now, while the warning about unclosed sockets is still ignored.
     vars(fixture).clear()
     gc.collect()
-    gc.unfreeze()
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])

@@ -206,8 +206,8 @@ def test_banner_of_a_campaign_with_many_builds_has_one_coverage_line(tmp_path):
 
 
 @pytest.mark.browser
-@pytest.mark.slow
-@pytest.mark.parametrize("scheme, width", [("light", 1400), pytest.param("dark", 700, marks=pytest.mark.thorough)])
+@pytest.mark.thorough
+@pytest.mark.parametrize("scheme, width", [("light", 1400), ("dark", 700)])
 def test_coverage_picture_has_a_symbol_for_every_point_and_fits_the_page(browser, tmp_path, scheme, width):
     folder = write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True))
     opened = BrowserPage(browser, write_report(folder), width=width, scheme=scheme)
