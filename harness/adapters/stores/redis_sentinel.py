@@ -31,6 +31,14 @@ def dial(host: str, port: int) -> redis.Redis:
     return redis.Redis(host, port, **build_connection_options(SOCKET_TIMEOUT_SECONDS))
 
 
+def _is_sentinel_ready(node: Node, peer_count: int) -> bool:
+    try:
+        with dial(node.host, SENTINEL_PORT) as sentinel:
+            return bool(sentinel.sentinel_master("store")["num-other-sentinels"] >= peer_count)
+    except (redis.ConnectionError, redis.TimeoutError):  # The node counts as started once its server listens.
+        return False
+
+
 class RedisSentinel(System):
     """The adapter for Redis with Sentinel failover. Its histories are checked for linearizability.
 
@@ -69,12 +77,11 @@ class RedisSentinel(System):
     def begin(self, nodes: Sequence[Node]) -> None:
         """Waits until a failover can work: the replicas have caught up, and the sentinels know each other."""
         peer_count = len(nodes) - 1
+        while not all(_is_sentinel_ready(node, peer_count) for node in nodes):
+            time.sleep(0.1)
         primary = self.connect(nodes[0], nodes)
         while primary.wait(peer_count, 100) < peer_count:
             pass
-        for node in nodes:
-            while dial(node.host, SENTINEL_PORT).sentinel_master("store")["num-other-sentinels"] < peer_count:
-                time.sleep(0.1)
 
     def is_leader(self, node: Node) -> bool:
         return bool(dial(node.host, node.port).execute_command("ROLE")[0] == "master")

@@ -189,3 +189,25 @@ def test_etcd_keeps_its_data_through_transfers_and_changes_of_members(tmp_path: 
             observer.heal(fault)
             observer.await_phase(fault, FaultPhase.HEAL_CONFIRMED)
         assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 1)
+
+
+LATE_SENTINEL = """\
+# /// script
+# dependencies = ["redis>=5"]
+# ///
+from splitbrain import stores
+
+class LateSentinel(stores.RedisSentinel):
+    def command(self, node, nodes):
+        *shell, script = super().command(node, nodes)
+        return [*shell, f"sleep 3 && {script}"]
+"""
+
+
+@pytest.mark.thorough
+def test_redis_waits_for_a_sentinel_that_starts_after_its_server(tmp_path: Path) -> None:
+    skip_unless_installed("redis")
+    (tmp_path / "late.py").write_text(LATE_SENTINEL)
+    adapter = find_and_set_up_adapter(str(tmp_path / "late.py"), "", {"cluster": "local", "seed": 1}, print)
+    with contextlib.closing(open_cluster_in(tmp_path, adapter, ("n1",))) as cluster:
+        assert NodeClients(ClusterObserver(cluster)).run_operation("n1", "write", "k", 1).succeeded

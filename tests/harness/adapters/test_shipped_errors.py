@@ -137,6 +137,7 @@ def test_redis_begins_at_the_current_primary(
     """After a failover in an earlier run, the first node is a replica and rejects WAIT."""
     module = import_adapter("redis_sentinel")
     sentinel, primary = MagicMock(), MagicMock()
+    sentinel.__enter__.return_value = sentinel
     sentinel.sentinel_get_master_addr_by_name.return_value = ("primary", 6379)
     sentinel.sentinel_master.return_value = {"num-other-sentinels": 0}
     primary.wait.return_value = 0
