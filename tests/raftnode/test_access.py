@@ -172,7 +172,6 @@ def test_check_authorization_requires_the_exact_token_except_for_health() -> Non
         assert check_authorization(target, authorization, b"t") is not None
 
 
-@pytest.mark.thorough
 def test_get_dns_names_ignores_other_kinds_of_names() -> None:
     assert get_certificate_dns_names(None) == frozenset()
     assert get_certificate_dns_names({"subjectAltName": (("DNS", "n1"), ("IP Address", "127.0.0.1"))}) == {"n1"}

@@ -122,7 +122,6 @@ def test_cluster_members_is_found_under_its_current_or_its_first_name(method: st
     assert system.cluster_members("n1") == "members of n1"
 
 
-@pytest.mark.thorough
 def test_missing_transfer_method_is_not_called() -> None:
     """`members:hasty` tries a transfer, and repeated calls of a missing method would end the run."""
     operator = ClusterOperator(NODES, MEMBERSHIP_METHODS, lambda *call: pytest.fail(str(call)))

@@ -640,7 +640,6 @@ def test_unprivileged_user_gets_a_network_whose_programs_have_no_capabilities() 
     )
 
 
-@pytest.mark.thorough
 def test_forbidden_user_namespaces_raise_an_error_with_the_remedy() -> None:
     """The limit applies per user namespace, so the test can set it in its own namespace without affecting the host."""
     program = """

@@ -19,7 +19,6 @@ def test_story_shows_names_as_escaped_code() -> None:
     assert "&lt;n1&gt; was held in <code>kv.(*Store).Apply</code> and <code>&lt;b&gt;</code>, and returned a`b`" in html
 
 
-@pytest.mark.thorough
 def test_log_lines_keep_their_backticks() -> None:
     assert "no table `t`" in render_fact("no table `t`", "log")
 

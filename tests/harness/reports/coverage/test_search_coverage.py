@@ -197,7 +197,6 @@ def test_campaign_shows_coverage_per_build_and_escapes_paths(tmp_path):
     assert "<img" not in page
 
 
-@pytest.mark.thorough
 def test_banner_of_a_campaign_with_many_builds_has_one_coverage_line(tmp_path):
     folder = run_searching_campaign(tmp_path, ("current", "bug:vote-twice", "bug:no-dedup", "bug:quorum-half"))
     page = (folder / "index.html").read_text()
