@@ -115,8 +115,9 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return [
             f"{cell.count - tally.run_count:,} of {cell.count:,} runs of the regression"
             f" {format_campaign_configuration_label(cell.plan)}"
-            for cell, tally in zip(self.metadata.cells, self.results.tallies, strict=True)
-            if self.ended and cell.regression and 0 < tally.run_count < cell.count and not tally.violations
+            for index, (cell, tally) in enumerate(zip(self.metadata.cells, self.results.tallies, strict=True))
+            if self.ended and cell.regression and 0 < tally.run_count < cell.count
+            if not self.results.has_new_failure(index)
         ]
 
     @property
@@ -143,7 +144,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     def decide_cell(self, cell_index: int) -> Outcome:
         tally = self.results.tallies[cell_index]
-        if tally.violations.keys() - self.find_known_signatures(cell_index):
+        if self.results.has_new_failure(cell_index):
             return Outcome.VIOLATION
         if cell_index in self.tolerated_runs:
             return Outcome.PASS

@@ -64,10 +64,14 @@ class JobDispatcher:
         self._pool = pool
         self._progress = progress
         self._with_experiments = with_experiments
-        self._scheduler = Scheduler(
-            metadata.cells, str(folder.parent), folder.name, has_time_budget=bool(metadata.budget_seconds)
-        )
         self._results = CampaignResults(metadata.cells, folder)
+        self._scheduler = Scheduler(
+            metadata.cells,
+            str(folder.parent),
+            folder.name,
+            has_time_budget=bool(metadata.budget_seconds),
+            has_new_failure=self._results.has_new_failure,
+        )
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
         # A failing seed is simulated a second time to save its logs and history. Once per kind of failure is enough, so
         # this set remembers the kinds already handled, as (configuration index, failure label).

@@ -153,7 +153,7 @@ def _load_regression_cells(campaign: Campaign, file: Path) -> list[Cell]:
     if not campaign.regressions or not path.exists():
         return []
     cells = _generate_cells(read_campaign(path), campaign.name, path)
-    return [replace(cell, regression=True, min_runs=cell.count, max_violations=1) for cell in cells]
+    return [replace(cell, regression=True, min_runs=cell.count) for cell in cells]
 
 
 def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterator[Cell]:

@@ -19,11 +19,20 @@ from splitbrain.harness.outcome import Outcome
 class Scheduler:
     """Hands out each job of a campaign exactly once."""
 
-    def __init__(self, cells: Sequence[Cell], out: str, folder_name: str, *, has_time_budget: bool) -> None:
+    def __init__(
+        self,
+        cells: Sequence[Cell],
+        out: str,
+        folder_name: str,
+        *,
+        has_time_budget: bool,
+        has_new_failure: Callable[[int], bool],
+    ) -> None:
         self._cells = cells
         self._out = out
         self._folder_name = folder_name
         self._has_time_budget = has_time_budget
+        self._has_new_failure = has_new_failure
         # Each of these lists has one element per campaign configuration.
         self._assigned_job_numbers: list[set[int]] = [set() for _ in cells]
         self._next_job_number = [0] * len(cells)
@@ -71,6 +80,9 @@ class Scheduler:
         cell = self._cells[index]
         while self._next_job_number[index] in self._assigned_job_numbers[index]:
             self._next_job_number[index] += 1
+        # A known failure may be unrelated to the regression's own bug, which a later run could still show.
+        if cell.regression and self._has_new_failure(index):
+            return False
         if cell.max_violations and self._violation_count[index] >= cell.max_violations:
             return False
         has_min_runs = len(self._assigned_job_numbers[index]) * cell.seeds_per_job >= cell.min_runs

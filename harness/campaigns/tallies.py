@@ -316,6 +316,11 @@ class CampaignResults:
         for bucket in self.buckets.values():
             bucket.apply_marks(known)
 
+    def has_new_failure(self, cell_index: int) -> bool:
+        """Whether a cell has a failure that the marks, as last applied, do not cover."""
+        signatures = self.tallies[cell_index].violations
+        return any(self.buckets[cell_index, signature].status != GroupStatus.KNOWN for signature in signatures)
+
     def _make_example(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> FailureExample:
         run_folder = command = ""
         if row.run:

@@ -117,7 +117,12 @@ def list_or_mark_campaign_failures(
     groups = add_covered_crashes(groups, read_earlier_campaign_summaries(folder, outline.campaign), known)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
-        lists = {"excused_crashes": summary.excused_crashes, "new_symptoms": summary.new_symptoms, "marks": mark_lines}
+        lists = {
+            "excused_crashes": summary.excused_crashes,
+            "new_symptoms": summary.new_symptoms,
+            "marks": mark_lines,
+            "not_run": summary.not_run,
+        }
         print_json({"campaign": str(folder), "known": str(known_file), "groups": groups, **lists})
         return
     _print_campaign_failures(summary, groups)

@@ -66,6 +66,10 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
         else:
             ET.SubElement(case, "skipped", message="not run")
         yield case
+    if missing := report.missing_repetitions:
+        case = ET.Element("testcase", classname=report.metadata.campaign, name="all runs of the regressions", time="0")
+        ET.SubElement(case, "skipped", message=_sanitize_for_xml(f"not run: {'; '.join(missing)}"))
+        yield case
     for rise in report.rises:
         name = _sanitize_for_xml(f"rate of {rise.entry.signature} ({rise.now.setup})")
         case = ET.Element("testcase", classname=report.metadata.campaign, name=name, time="0")

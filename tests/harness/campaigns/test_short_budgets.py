@@ -1,5 +1,6 @@
 """Tests what a campaign runs and reports if its budget is too short for its file."""
 
+import json
 import re
 from xml.etree import ElementTree as ET
 
@@ -10,7 +11,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.output.markdown import format_configuration_table_rows
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
-from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
+from tests.support.harness.fake_campaign import GENERIC_VIOLATION, STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def test_regressions_take_turns_with_the_matrix(run_night, least, budget, run_co
 @pytest.mark.parametrize("runs, tags", [(2, ["error", "error"]), (3, ["skipped"])])
 def test_junit_has_the_combinations_without_a_run(run_night, seeds, runs, tags):
     suite = ET.parse(run_night(1, seeds, runs=runs).folder / "junit.xml")  # noqa: S314 - The test has written it.
-    assert [element.tag for element in suite.findall(".//testcase/*")] == tags
+    assert [element.tag for element in suite.findall(".//testcase/*[@message='not run']")] == tags
 
 
 def test_workloads_that_an_adapter_never_chose_are_not_listed(run_night):
@@ -67,3 +68,20 @@ def test_regressions_that_were_cut_short_are_named(run_night, capsys, runs, miss
 def test_triage_names_the_combinations_without_a_run(run_night, capsys):
     list_or_mark_campaign_failures(str(run_night(1, runs=2).folder))
     assert "partition" in capsys.readouterr().out.partition("not run")[2]
+
+
+@pytest.mark.parametrize("runs, made, outcome, cut_short", [(20, 4, "violation", 0), (4, 3, "pass", 1)])
+def test_known_failure_does_not_end_a_regression(tmp_path, capsys, runs, made, outcome, cut_short):
+    (tmp_path / "kept.toml").write_text('name = "kept"\n[[matrix]]\nseeds = "1..10"')
+    campaign = Campaign("x", (Matrix(seeds="99"),), regressions="kept.toml", runs=runs)
+    runner = FakeRunner(lambda plan: {1: STALE_FOLLOWER_READ, 4: GENERIC_VIOLATION}.get(plan.seed))
+    first = run_fake_campaign(tmp_path, runner, campaign)
+    assert first.results.tallies[0].run_count == 1
+    list_or_mark_campaign_failures(str(first.folder), known_="all")
+
+    second = run_fake_campaign(tmp_path, runner, campaign, fresh=True)
+    assert (second.results.tallies[0].run_count, second.outcome) == (made, outcome)
+    assert (second.folder / "junit.xml").read_text().count("7 of 10 runs") == cut_short
+    capsys.readouterr()
+    list_or_mark_campaign_failures(str(second.folder), json=True)
+    assert len(json.loads(capsys.readouterr().out)["not_run"]) == cut_short

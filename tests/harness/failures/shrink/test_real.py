@@ -339,7 +339,6 @@ def test_regression_is_repeated_often_enough_to_reproduce_its_failure(
     nightly.write_text('name = "x"\nregressions = "regressions.toml"\n[[matrix]]\nseeds = "1"\n')
     first, other = expand_campaign(read_campaign(nightly), nightly, "x")
     assert (first.regression, first.scenario, first.count) == (True, "my_store-stale-read/scenario.json", 11)
-    assert first.max_violations == 1, "the repetitions stop at the first violation"
     assert not other.scenario
 
 
