@@ -23,6 +23,7 @@ from splitbrain.harness.adapters.protocol_clients.redis.options import build_con
 
 SENTINEL_PORT = 26379
 SOCKET_TIMEOUT_SECONDS = 0.5
+SENTINEL_START_SECONDS = 20
 CAS_SCRIPT = scripts.CAS
 
 
@@ -31,11 +32,13 @@ def dial(host: str, port: int) -> redis.Redis:
     return redis.Redis(host, port, **build_connection_options(SOCKET_TIMEOUT_SECONDS))
 
 
-def _is_sentinel_ready(node: Node, peer_count: int) -> bool:
+def _is_sentinel_ready(node: Node, peer_count: int, deadline: float) -> bool:
     try:
         with dial(node.host, SENTINEL_PORT) as sentinel:
             return bool(sentinel.sentinel_master("store")["num-other-sentinels"] >= peer_count)
     except (redis.ConnectionError, redis.TimeoutError):  # The node counts as started once its server listens.
+        if time.monotonic() >= deadline:
+            raise
         return False
 
 
@@ -77,7 +80,8 @@ class RedisSentinel(System):
     def begin(self, nodes: Sequence[Node]) -> None:
         """Waits until a failover can work: the replicas have caught up, and the sentinels know each other."""
         peer_count = len(nodes) - 1
-        while not all(_is_sentinel_ready(node, peer_count) for node in nodes):
+        deadline = time.monotonic() + SENTINEL_START_SECONDS
+        while not all(_is_sentinel_ready(node, peer_count, deadline) for node in nodes):
             time.sleep(0.1)
         primary = self.connect(nodes[0], nodes)
         while primary.wait(peer_count, 100) < peer_count:

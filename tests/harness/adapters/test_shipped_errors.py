@@ -16,7 +16,7 @@ from email.message import Message
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -145,6 +145,14 @@ def test_redis_begins_at_the_current_primary(
     monkeypatch.setattr(module, "dial", lambda *address: servers[address])
     module.RedisSentinel().begin([node])
     primary.wait.assert_called_once()
+
+
+def test_redis_names_a_sentinel_that_never_listens(import_adapter, node, monkeypatch) -> None:
+    module = import_adapter("redis_sentinel")
+    monkeypatch.setattr(module, "SENTINEL_PORT", node.port)
+    monkeypatch.setattr(module, "time", Mock(monotonic=Mock(side_effect=[0, 1, 1000]), sleep=Mock(side_effect=[None])))
+    with pytest.raises(module.redis.ConnectionError, match=str(node.port)):
+        module.RedisSentinel().begin([node])
 
 
 # MariaDB
