@@ -113,8 +113,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     def missing_repetitions(self) -> list[str]:
         """Describes what is left of each regression that was cut short. A bug that is back may show only there."""
         return [
-            f"{cell.count - tally.run_count:,} of {cell.count:,} runs of the regression"
-            f" {format_campaign_configuration_label(cell.plan)}"
+            f"{cell.count - tally.run_count:,} of {cell.count:,} runs of {cell.label}"
             for index, (cell, tally) in enumerate(zip(self.metadata.cells, self.results.tallies, strict=True))
             if self.ended and cell.regression and 0 < tally.run_count < cell.count
             if not self.results.has_new_failure(index)
@@ -122,8 +121,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     @property
     def not_run(self) -> list[str]:
-        labels = [format_campaign_configuration_label(cell.plan) for cell in self.unrun_cells]
-        return labels + self.missing_repetitions
+        return [cell.label for cell in self.unrun_cells] + self.missing_repetitions
 
     @property
     def has_skipped_matrix(self) -> bool:

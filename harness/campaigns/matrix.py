@@ -69,6 +69,14 @@ class Cell(msgspec.Struct, frozen=True):
     limit: str = ""  # How much worse than the baseline the tested build's metrics may be, such as "p99=20%".
 
     @property
+    def label(self) -> str:
+        settings = format_campaign_configuration_label(self.plan)
+        if not self.regression:
+            return settings
+        origin = self.scenario or f"with seed {self.all_seeds[0]}"
+        return f"the regression {origin} ({settings})"
+
+    @property
     def in_memory(self) -> bool:
         """Returns whether each job simulates many seeds in one process, without writing a results folder for each seed.
 

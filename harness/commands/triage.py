@@ -309,6 +309,8 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
         if summary.runs_without_result:
             runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
             message += f", but {runs} gave no result: {summary.first_no_result_reason}"
+        elif summary.not_run:
+            message += ", but not everything ran"
         print_plain(message)
     elif summary.runs_without_result:
         runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"

@@ -66,8 +66,11 @@ def test_regressions_that_were_cut_short_are_named(run_night, capsys, runs, miss
 
 
 def test_triage_names_the_combinations_without_a_run(run_night, capsys):
-    list_or_mark_campaign_failures(str(run_night(1, runs=2).folder))
-    assert "partition" in capsys.readouterr().out.partition("not run")[2]
+    list_or_mark_campaign_failures(str(run_night(1, runs=1).folder))
+    headline, _, unrun = capsys.readouterr().out.partition("not run")
+    assert "not everything ran" in " ".join(headline.split())
+    assert "partition" in unrun
+    assert unrun.count("the regression with seed 1 (") == 2
 
 
 @pytest.mark.parametrize("runs, made, outcome, cut_short", [(20, 4, "violation", 0), (4, 3, "pass", 1)])
