@@ -29,7 +29,7 @@ jobs:
 
       # EDIT: build or install your store here.
 
-      # With the findings of earlier nights, the summary shows since when a failure exists, and which ones are gone.
+      # With the findings of earlier nights, the summary shows since when a failure exists, and which were not seen.
       # With the search history, chaos continues where it stopped.
       - uses: actions/cache/restore@v5
         with:
