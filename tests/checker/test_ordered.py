@@ -44,7 +44,6 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
         assert list_signatures(history) == set(), seed
 
 
-@pytest.mark.sampled(every=12)
 @pytest.mark.randomized
 @pytest.mark.parametrize(
     "guarantees", tiered_params([WITH_REVISIONS, BY_KEY], gate=[BY_KEY]), ids=["revisions", "by key"]
@@ -69,7 +68,6 @@ def test_bug_has_one_signature(store, skipped, signature, guarantees):
     assert list_signatures(history) == {signature}
 
 
-@pytest.mark.sampled(every=4)
 @pytest.mark.randomized
 @pytest.mark.parametrize(
     "store, guarantees, signature",

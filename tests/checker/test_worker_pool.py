@@ -87,16 +87,15 @@ def write_and_read(key: str, position: int, read_result: int = 1) -> list[Op]:
     ]
 
 
-@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "seed, values, steps, expected",
     [
-        (0, 4, 100_000, "valid"),
+        pytest.param(0, 4, 100_000, "valid", marks=pytest.mark.thorough),
         (1, 0, 100_000, "invalid"),
         pytest.param(2, 4, 100_000, "valid", marks=pytest.mark.thorough),
         pytest.param(3, 0, 100_000, "invalid", marks=pytest.mark.thorough),
         pytest.param(4, 4, 100_000, "valid", marks=pytest.mark.thorough),
-        (5, 4, 60, "unknown"),
+        pytest.param(5, 4, 60, "unknown", marks=pytest.mark.thorough),
     ],
 )
 def test_verdict_does_not_depend_on_the_number_of_workers(seed: int, values: int, steps: int, expected: str) -> None:

@@ -130,7 +130,6 @@ def bug_parameter(name: str) -> Any:
     return pytest.param(name)
 
 
-@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "name",
     [bug_parameter(name) for name in BUGS if affects_memory_cluster(name) and name not in NOT_FOUND_BY_SCHEDULES],

@@ -46,7 +46,6 @@ def test_correct_store_is_never_accused(workload: str, part: int) -> None:
         assert not any("early expiry" in warning for warning in verdict.warnings)
 
 
-@pytest.mark.sampled(every=8)
 @pytest.mark.parametrize(
     "workload, bug, signature",
     [

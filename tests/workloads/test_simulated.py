@@ -21,21 +21,6 @@ SUPPORTED_WORKLOADS = [
     if {workload.asked(f) for f in set(workload.kinds) - workload.optional_operations} <= OPERATIONS
     and not workload.eventual
 ]
-# The gate leaves out these workloads, because another workload sends the same operations.
-VARIANTS = {
-    "read-write",
-    "hot-key",
-    "cas",
-    "lin-kv",
-    "register",
-    "strings",
-    "big",
-    "txn-rw-register",
-    "multi",
-    "long-fork",
-    "lock",
-}
-GATE_WORKLOADS = set(SUPPORTED_WORKLOADS) - VARIANTS
 # The planted bug that each workload has to expose. For all others, it is "quorum-half".
 BUG_BY_WORKLOAD = {
     "bank": "bank-check-before-log",
@@ -65,8 +50,7 @@ def assert_passes(workload: str, seed: int) -> None:
     assert result.outcome == "pass" or not problems, (seed, result.analysis.findings)
 
 
-@pytest.mark.sampled(every=12)
-@pytest.mark.parametrize("workload", tiered_params(SUPPORTED_WORKLOADS, gate=GATE_WORKLOADS))
+@pytest.mark.parametrize("workload", tiered_params(SUPPORTED_WORKLOADS, gate=["register"]))
 def test_correct_build_passes_under_chaos(workload: str) -> None:
     assert_passes(workload, 1000)
 

@@ -59,7 +59,7 @@ def test_mark_covers_its_crash_after_a_rebuild_but_not_another_function(tmp_path
     assert (run_night(tmp_path, moved), run_night(tmp_path, other)) == (["known"], ["new"])
 
 
-@pytest.mark.sampled(every=4)
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("more", ["", EVIDENCE_OF_1_1], ids=["1.0", "1.1"])
 @pytest.mark.parametrize("name", FORMER_SIGNATURES)
 def test_old_mark_covers_what_it_covered_and_warns_of_several_crashes(tmp_path, capsys, name, more):

@@ -289,7 +289,7 @@ def test_death_of_a_disk_daemon_is_reported_with_its_exit_status(tmp_path: Path)
 
 
 @pytest.mark.sampled(every=3)
-@pytest.mark.parametrize("torn_bytes, rest", [(0, b""), (2, b"lo"), (99, b"los")])
+@pytest.mark.parametrize("torn_bytes, rest", [(2, b"lo"), (0, b""), (99, b"los")])
 def test_torn_append_and_truncation_are_reported_once(node, torn_bytes, rest):
     log = node.data_folder / "log"
     log.write_bytes(b"synced")

@@ -154,7 +154,7 @@ def test_msync_is_a_crash_point(node: Node) -> None:
 @pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "calls, is_reported",
-    [("ftruncate(p, 2); fsync(p)", False), ("read(p, 1)", False), ("fsync(p); write(p, b'x')", True)],
+    [("fsync(p); write(p, b'x')", True), ("ftruncate(p, 2); fsync(p)", False), ("read(p, 1)", False)],
 )
 def test_reopened_file_is_reported_only_after_an_unsynced_write(node: Node, calls: str, *, is_reported: bool) -> None:
     opens = "s = open('f', RW | O_DSYNC); write(s, b'one'); close(s); p = open('f', RW)"

@@ -125,7 +125,7 @@ def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_rea
         assert find_missed_updates(each).keys() <= {event["key"] for event in list_reads_at_n3(each, 5 * SECOND)}
 
 
-@pytest.mark.sampled(every=4)
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "changes, is_search",
     [

@@ -61,7 +61,6 @@ def buggy_rules(bug: str) -> Rules:
 
 
 # Most invariants are checked in several places. The part of the message identifies the check that must fire.
-@pytest.mark.sampled(every=4)
 @pytest.mark.parametrize(
     "rule, message_part, rules",
     [
