@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.checker import History
 from splitbrain.checker.fate.doubts import Doubt, find_doubts
+from splitbrain.checker.garbage_collection import pause_cycle_collector
 from splitbrain.harness.driver.final_reads import PendingFinalRead, send_reads
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.workloads.catalog import WORKLOADS
@@ -41,6 +42,7 @@ def _repeat_reads_of_workload(loop: LoopState, workload: str, reads: Mapping[Any
         doubts = _find_doubts(loop, workload, rates, {each.key for each in doubts})
 
 
+@pause_cycle_collector()
 def _find_doubts(
     loop: LoopState, workload: str, rates: dict[str | None, float], keys: Collection[Hashable] = ()
 ) -> list[Doubt]:
