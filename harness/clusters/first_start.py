@@ -85,7 +85,8 @@ class FirstStart:
         # Tracks the file system calls at which this run has killed a node. The `crash` faults later in the run use this
         # same object.
         self.crash_coverage = CrashCoverage()
-        self.expects_write_errors = False  # Only writes that are intercepted from a node's start on can fail.
+        # Only writes that are intercepted from a node's start on can fail.
+        self.is_write_fault_ahead: Callable[[], bool] = lambda: False
 
     def inspect_program(self, program: NodeProgram) -> None:
         """Lets a subclass examine a node's command line before the node starts. Does nothing by default."""

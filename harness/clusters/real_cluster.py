@@ -164,8 +164,8 @@ class RealCluster:
         self._create_nodes(first_start)
         self._startup = NodeStartup(self.nodes, self.topology, self.adapter.capabilities, self.backend)
         first_start.arm_crash_trap(self.backend.disks)
-        if first_start.expects_write_errors and self.backend.disks:
-            self.backend.disks.expect_write_errors()
+        if self.backend.disks:
+            self.backend.disks.expect_write_errors(first_start.is_write_fault_ahead)
         self._startup.start_first_roles()
         self._start_log_tailer()
         self.context = self._create_fault_context(first_start)

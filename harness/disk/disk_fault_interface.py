@@ -7,6 +7,7 @@ chosen "crash point": a kind of file system call and a path pattern, such as `sy
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 from pathlib import PurePosixPath
 from typing import Any, Protocol
 
@@ -182,12 +183,12 @@ class Disks(Protocol):
 
     def sync_counts(self, node: str) -> SyncCounts: ...
 
-    def expect_write_errors(self) -> None:
-        """Intercepts the writes of all nodes from their next start on. That also slows their writes to sockets."""
+    def expect_write_errors(self, is_expected: Callable[[], bool]) -> None:
+        """Intercepts the writes of each node that starts while this holds. That also slows its writes to sockets."""
         ...
 
     def can_fail_writes(self, node: str) -> bool:
-        """Returns whether the node has started since `expect_write_errors`."""
+        """Returns whether write errors were expected when the node last started."""
         ...
 
     def begin_write_errors(self, node: str, error: int, delay_seconds: float) -> None:

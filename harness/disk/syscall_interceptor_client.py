@@ -62,7 +62,7 @@ class DiskDaemonClient:
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
-        self._expects_write_errors = False
+        self._expects_write_errors: Callable[[], bool] = lambda: False
         self._nodes_with_failable_writes: set[str] = set()
         # Breakpoints on system calls that were set before a node's first start. They are kept here until the daemon
         # that intercepts the node's calls is running.
@@ -95,9 +95,11 @@ class DiskDaemonClient:
         syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS | XATTR_SYSCALLS | {"io_uring_setup": None}
         if intercepts_writes:
             syscalls |= ALL_WRITE_SYSCALLS
-        if self._expects_write_errors:
+        if self._expects_write_errors():
             syscalls |= ALL_WRITE_SYSCALLS | AIO_COMPLETION_SYSCALLS
             self._nodes_with_failable_writes.add(node)
+        else:
+            self._nodes_with_failable_writes.discard(node)
         # Sending fails if the node's container has just been killed. That is harmless, so the error is ignored.
         with suppress(ConnectionError):
             launcher_socket.send(serialize_seccomp_filter(syscalls))
@@ -198,8 +200,8 @@ class DiskDaemonClient:
     def sync_counts(self, node: str) -> SyncCounts:
         return msgspec.convert(self._call_daemon(node, "sync_counts"), SyncCounts)
 
-    def expect_write_errors(self) -> None:
-        self._expects_write_errors = True
+    def expect_write_errors(self, is_expected: Callable[[], bool]) -> None:
+        self._expects_write_errors = is_expected
 
     def can_fail_writes(self, node: str) -> bool:
         return node in self._nodes_with_failable_writes

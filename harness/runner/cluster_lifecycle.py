@@ -28,6 +28,7 @@ from splitbrain.harness.driver.loop import create_run_loop_state
 from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.holds.places import is_other_language
@@ -123,7 +124,7 @@ def run_scenario_on_cluster(
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points, plan.seed)
-        first_start.expects_write_errors = any(map(is_write_fault, log.schedule))
+        first_start.is_write_fault_ahead = partial(_is_write_fault_ahead, log)
         session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types))
         log.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster
@@ -220,6 +221,11 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
             f"{unsupported.fault} faults do not work here with --cluster {log.plan.cluster}: {unsupported.reason}"
         )
     return not unsupported_faults
+
+
+def _is_write_fault_ahead(log: RunLog) -> bool:
+    past = {step.fault for step in log.fault_steps if step.phase in {FaultPhase.INSTALLED, FaultPhase.NOT_REACHED}}
+    return any(is_write_fault(fault) and fault.id not in past for fault in log.schedule)
 
 
 def _drop_unsupported_chaos_faults(

@@ -241,11 +241,17 @@ class _EpisodePlanner:
                 episode_seconds = max((end_ns - start_ns) / SECOND, self._estimate_episode_seconds(episode_type))
             if episode_type in self._seconds_used:
                 self._seconds_used[episode_type] += episode_seconds
-            if not any(self._can_join(name, []) for name in self._simple_kinds):
-                self._seconds_used.pop(MIXTURE, None)
             planned_seconds += episode_seconds
+            self._drop_exhausted_types(planned_seconds)
             start_ns = end_ns + 1
         return faults
+
+    def _drop_exhausted_types(self, planned_seconds: float) -> None:
+        if not any(self._can_join(name, []) for name in self._simple_kinds):
+            self._seconds_used.pop(MIXTURE, None)
+        # An overbooked write fault would seldom run, but writes would be intercepted for it until the end.
+        if planned_seconds >= self._plan.seconds and len(self._seconds_used) > 1:
+            self._seconds_used.pop(WRITE_FAULT, None)
 
     def _choose_opening_kind(self, required_kinds: Collection[str]) -> str | None:
         """Consecutive seeds take the least tried kinds in turn."""

@@ -110,8 +110,8 @@ class _WriteFault:
     def _intercept_writes(self) -> None:
         """Restarts the nodes that began before this fault was planned, since a seccomp filter cannot be extended."""
         disks = self._ctx.disks
-        disks.expect_write_errors()
         if nodes := [node for node in self._nodes if not disks.can_fail_writes(node.name)]:
+            disks.expect_write_errors(lambda: True)
             start_killed_nodes(self._lifecycle, self._kill(nodes))
         self._wait_until(lambda: all(node.is_serving for node in self._nodes), RECOVERY_TIMEOUT_SECONDS)
 

@@ -47,7 +47,7 @@ for line in open(int(sys.argv[1])):
 def disks(tmp_path):
     with (tmp_path / "errors").open("ab") as error_log:
         client = DiskDaemonClient(error_log, pytest.fail)
-    client.expect_write_errors()
+    client.expect_write_errors(lambda: True)
     yield client
     client.close()
 

@@ -1,6 +1,7 @@
 """Tests the disk faults that a node lives through: which stores they catch, and where they are planned."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -11,6 +12,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.disk import syscall_interceptor_client
 from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
@@ -83,6 +85,24 @@ def test_builtin_store_survives_and_only_an_unexpected_fault_restarts_it_first(
     effects = [record["effect"] for record in records if "effect" in record]
     assert effects.index("disk errors") == (0 if is_expected else 1)
     assert any(counts.get("short") for record in records for counts in record.get("writes", {}).values())
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_writes_are_intercepted_until_the_last_write_fault(tmp_path, monkeypatch):
+    serialize = Mock(wraps=syscall_interceptor_client.serialize_seccomp_filter)
+    monkeypatch.setattr(syscall_interceptor_client, "serialize_seccomp_filter", serialize)
+    first = build_fault(["n1"])
+    faults = (first, replace(first, id="disk-2", at=6 * SECOND, until=7 * SECOND))
+    plan = Plan(nodes=1, faults=("disk",), scheduled_faults=faults, seconds=25.0, rate=50.0, out=str(tmp_path))
+    run_plan(plan, SilentProgress(), report=False)
+    assert ["write" in call.args[0] for call in serialize.call_args_list[:3]] == [True, True, False]
+
+
+def test_chaos_plans_no_write_fault_that_the_run_will_hardly_reach():
+    for seed in range(5):
+        schedule = plan_chaos_schedule(Plan(nodes=3, faults=("chaos",), seconds=300.0, seed=seed), SearchHistory())
+        assert max(index for index, fault in enumerate(schedule) if is_write_fault(fault)) < 0.8 * len(schedule)
 
 
 @pytest.mark.parametrize("faults, expected", [(("chaos",), True), (("chaos", "-disk"), False)])
