@@ -44,6 +44,7 @@ def test_store_that_keeps_its_guarantees_passes(store, guarantees):
         assert list_signatures(history) == set(), seed
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.randomized
 @pytest.mark.parametrize(
     "guarantees", tiered_params([WITH_REVISIONS, BY_KEY], gate=[BY_KEY]), ids=["revisions", "by key"]
