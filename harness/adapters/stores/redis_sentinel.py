@@ -23,7 +23,7 @@ from splitbrain.harness.adapters.protocol_clients.redis.options import build_con
 
 SENTINEL_PORT = 26379
 SOCKET_TIMEOUT_SECONDS = 0.5
-SENTINEL_START_SECONDS = 20
+SENTINEL_START_SECONDS = 50  # less than the timeout of `begin`, which would not name the cause
 CAS_SCRIPT = scripts.CAS
 
 
