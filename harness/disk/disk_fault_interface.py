@@ -184,7 +184,7 @@ class Disks(Protocol):
     def sync_counts(self, node: str) -> SyncCounts: ...
 
     def expect_write_errors(self, is_expected: Callable[[], bool]) -> None:
-        """Intercepts the writes of each node that starts while this holds. That also slows its writes to sockets."""
+        """Intercepts the writes of each node that starts while `is_expected()`. That slows its sockets too."""
         ...
 
     def can_fail_writes(self, node: str) -> bool:
