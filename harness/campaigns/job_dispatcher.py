@@ -155,8 +155,14 @@ class JobDispatcher:
         return bool(
             (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)
-            or (campaign.stop_after and self._results.violation_count >= campaign.stop_after)
+            or (campaign.stop_after and self._count_violations_for_limit() >= campaign.stop_after)
         )
+
+    def _count_violations_for_limit(self) -> int:
+        """A regression counts once, or its repetitions of a known failure would end the night."""
+        counts = (tally.outcomes[Outcome.VIOLATION] for tally in self._results.tallies)
+        pairs = zip(self._metadata.cells, counts, strict=True)
+        return sum(min(count, 1) if cell.regression else count for cell, count in pairs)
 
     def _estimate_next_run_seconds(self) -> float:
         """Returns 0 while a cell lacks its least number of runs, which matter more than ending in time."""

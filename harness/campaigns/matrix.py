@@ -73,7 +73,7 @@ class Cell(msgspec.Struct, frozen=True):
         settings = format_campaign_configuration_label(self.plan)
         if not self.regression:
             return settings
-        origin = self.scenario or f"with seed {self.all_seeds[0]}"
+        origin = self.scenario or f"from seed {self.all_seeds[0]}"
         return f"the regression {origin} ({settings})"
 
     @property

@@ -70,7 +70,7 @@ def test_triage_names_the_combinations_without_a_run(run_night, capsys):
     headline, _, unrun = capsys.readouterr().out.partition("not run")
     assert "not everything ran" in " ".join(headline.split())
     assert "partition" in unrun
-    assert unrun.count("the regression with seed 1 (") == 2
+    assert unrun.count("the regression from seed 1 (") == 2
 
 
 @pytest.mark.parametrize("runs, made, outcome, cut_short", [(20, 4, "violation", 0), (4, 3, "pass", 1)])
@@ -88,3 +88,12 @@ def test_known_failure_does_not_end_a_regression(tmp_path, capsys, runs, made, o
     capsys.readouterr()
     list_or_mark_campaign_failures(str(second.folder), json=True)
     assert len(json.loads(capsys.readouterr().out)["not_run"]) == cut_short
+
+
+def test_regression_counts_once_towards_stop_after(tmp_path):
+    (tmp_path / "kept.toml").write_text('name = "kept"\n[[matrix]]\nseeds = "1..3"')
+    campaign = Campaign("x", (Matrix(seeds="11..13"),), regressions="kept.toml", stop_after=2)
+    runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if plan.seed < 10 else None)
+    list_or_mark_campaign_failures(str(run_fake_campaign(tmp_path, runner, campaign).folder), known_="all")
+    report = run_fake_campaign(tmp_path, runner, campaign, fresh=True)
+    assert [tally.run_count for tally in report.results.tallies] == [3, 3]
