@@ -226,11 +226,15 @@ def register_rounds(rounds: int) -> Iterator[Event]:
         yield {"process": 0, "type": "ok", "f": "read", "value": 3 * number + number % 3}
 
 
-@pytest.mark.thorough
-def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Memory depends on the open operations and the unresolved window, not on the length of the history."""
-    # The resident size would include tracemalloc's own tables.
+@pytest.fixture(autouse=True)
+def ignore_resident_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One new arena of Python's allocator, or tracemalloc's tables, would exceed the small budgets of these tests."""
     monkeypatch.setattr("splitbrain.checker.budget.read_resident_set_bytes", lambda: 0)
+
+
+@pytest.mark.thorough
+def test_memory_is_bounded_by_what_is_open() -> None:
+    """Memory depends on the open operations and the unresolved window, not on the length of the history."""
     warm_up = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
     assert not any(map(warm_up.feed, register_rounds(400)))  # This loads compiled code, which must not count.
     checker = Checker(make_model("register"), Budget(seconds=None, bytes=1_000_000))
