@@ -47,7 +47,7 @@ def test_regressions_take_turns_with_the_matrix(run_night, least, budget, run_co
 @pytest.mark.parametrize("runs, tags", [(2, ["error", "error"]), (3, ["skipped"])])
 def test_junit_has_the_combinations_without_a_run(run_night, seeds, runs, tags):
     suite = ET.parse(run_night(1, seeds, runs=runs).folder / "junit.xml")  # noqa: S314 - The test has written it.
-    assert [element.tag for element in suite.findall(".//testcase/*[@message='not run']")] == tags
+    assert [element.tag for element in suite.findall(".//testcase/*")] == [*tags, "skipped"]  # The regressions are cut.
 
 
 def test_workloads_that_an_adapter_never_chose_are_not_listed(run_night):
