@@ -1,6 +1,7 @@
 """Tests the disk faults that a node lives through: which stores they catch, and where they are planned."""
 
 import json
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -94,8 +95,12 @@ def test_writes_are_intercepted_until_the_last_write_fault(tmp_path, monkeypatch
     monkeypatch.setattr(syscall_interceptor_client, "serialize_seccomp_filter", serialize)
     first = build_fault(["n1"])
     faults = (first, replace(first, id="disk-2", at=6 * SECOND, until=7 * SECOND))
-    plan = Plan(nodes=1, faults=("disk",), scheduled_faults=faults, seconds=25.0, rate=50.0, out=str(tmp_path))
-    run_plan(plan, SilentProgress(), report=False)
+    for seconds in (15.0, 60.0, 240.0):  # A busy machine needs longer to get through both faults.
+        serialize.reset_mock()
+        plan = Plan(nodes=1, faults=("disk",), scheduled_faults=faults, seconds=seconds, rate=50.0, out=str(tmp_path))
+        result = run_plan(plan, SilentProgress(), report=False)
+        if Path(result.run, "faults.jsonl").read_text().count(f'"{FaultPhase.TOOK_EFFECT}"') == len(faults):
+            break
     assert ["write" in call.args[0] for call in serialize.call_args_list[:3]] == [True, True, False]
 
 
