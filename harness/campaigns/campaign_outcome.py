@@ -79,6 +79,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     # The results of the comparisons with baseline builds, in the same order as the configurations that requested them.
     compared: tuple[Comparison, ...] = ()
     tolerate: int | str | None = None
+    early_stops: tuple[str, ...] = ()  # what did not run because known failures reached a limit on violations
 
     @property
     def rises(self) -> list[Rise]:
@@ -121,7 +122,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     @property
     def not_run(self) -> list[str]:
-        return [cell.label for cell in self.unrun_cells] + self.missing_repetitions
+        return [*(cell.label for cell in self.unrun_cells), *self.missing_repetitions, *self.early_stops]
 
     @property
     def has_skipped_matrix(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import median_low
 
@@ -144,7 +145,9 @@ class JobDispatcher:
         self._next_output_at = now + max(MIN_OUTPUT_INTERVAL_SECONDS, OUTPUT_INTERVAL_FACTOR * (now - started))
 
     def _has_reached_limit(self) -> bool:
-        """Returns whether the campaign has run out of time, or has reached its maximum number of runs or violations."""
+        return self._has_spent_budget() or self._has_enough_violations()
+
+    def _has_spent_budget(self) -> bool:
         campaign, budget_seconds, results = self._campaign, self._metadata.budget_seconds, self._results
         reserved = self._estimate_next_run_seconds()
         if self._with_experiments:
@@ -155,14 +158,29 @@ class JobDispatcher:
         return bool(
             (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)
-            or (campaign.stop_after and self._count_violations_for_limit() >= campaign.stop_after)
         )
 
-    def _count_violations_for_limit(self) -> int:
+    def _has_enough_violations(self) -> bool:
         """A regression counts once, or its repetitions of a known failure would end the night."""
         counts = (tally.outcomes[Outcome.VIOLATION] for tally in self._results.tallies)
         pairs = zip(self._metadata.cells, counts, strict=True)
-        return sum(min(count, 1) if cell.regression else count for cell, count in pairs)
+        violations = sum(min(count, 1) if cell.regression else count for cell, count in pairs)
+        return 0 < self._campaign.stop_after <= violations
+
+    def _describe_early_stops(self) -> Iterator[str]:
+        """Names the limits on violations that known failures alone have reached. They may hide a new failure."""
+        cells, has_new_failure = self._metadata.cells, self._results.has_new_failure
+        if (
+            self._has_enough_violations()
+            and self._scheduler.find_unfinished_cells()
+            and not self._has_spent_budget()
+            and not any(map(has_new_failure, range(len(cells))))
+        ):
+            yield f"the rest of the campaign: known failures reached stop_after = {self._campaign.stop_after}"
+        for index in self._scheduler.find_stopped_cells():
+            if not has_new_failure(index):
+                cell = cells[index]
+                yield f"further runs of {cell.label}: known failures reached enough = {cell.max_violations}"
 
     def _estimate_next_run_seconds(self) -> float:
         """Returns 0 while a cell lacks its least number of runs, which matter more than ending in time."""
@@ -317,4 +335,5 @@ class JobDispatcher:
             groups=self._results.group_failures(),
             missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
             tolerate=self._campaign.tolerate,
+            early_stops=tuple(self._describe_early_stops()),
         )

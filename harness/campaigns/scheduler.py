@@ -64,7 +64,11 @@ class Scheduler:
 
     def find_unfinished_cells(self) -> list[int]:
         """Returns the indexes of the test configurations that still have runs to start."""
-        return [index for index in range(len(self._cells)) if self._has_jobs_left(index)]
+        return [i for i in range(len(self._cells)) if self._has_jobs_left(i) and not self._has_enough_violations(i)]
+
+    def find_stopped_cells(self) -> list[int]:
+        """Returns the indexes of the configurations that would go on without their limit on violations."""
+        return [i for i in range(len(self._cells)) if self._has_jobs_left(i) and self._has_enough_violations(i)]
 
     def find_missing_clusters(self, lacks_cluster: Callable[[str], bool]) -> tuple[str, ...]:
         """Returns the types of cluster that the remaining jobs need, but that no worker can run."""
@@ -76,14 +80,15 @@ class Scheduler:
         self._assigned_job_numbers[job.cell].discard(job.number)
         self._next_job_number[job.cell] = min(self._next_job_number[job.cell], job.number)
 
+    def _has_enough_violations(self, index: int) -> bool:
+        return 0 < self._cells[index].max_violations <= self._violation_count[index]
+
     def _has_jobs_left(self, index: int) -> bool:
         cell = self._cells[index]
         while self._next_job_number[index] in self._assigned_job_numbers[index]:
             self._next_job_number[index] += 1
         # A known failure may be unrelated to the regression's own bug, which a later run could still show.
         if cell.regression and self._has_new_failure(index):
-            return False
-        if cell.max_violations and self._violation_count[index] >= cell.max_violations:
             return False
         has_min_runs = len(self._assigned_job_numbers[index]) * cell.seeds_per_job >= cell.min_runs
         if cell.budget_seconds and has_min_runs and self._estimate_spent_seconds(index) >= cell.budget_seconds:

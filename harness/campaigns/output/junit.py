@@ -66,8 +66,8 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
         else:
             ET.SubElement(case, "skipped", message="not run")
         yield case
-    if missing := report.missing_repetitions:
-        case = ET.Element("testcase", classname=report.metadata.campaign, name="all runs of the regressions", time="0")
+    if missing := [*report.missing_repetitions, *report.early_stops]:
+        case = ET.Element("testcase", classname=report.metadata.campaign, name="all planned runs", time="0")
         ET.SubElement(case, "skipped", message=_sanitize_for_xml(f"not run: {'; '.join(missing)}"))
         yield case
     for rise in report.rises:

@@ -85,6 +85,8 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
         sentences.append(f"{format_count(len(unrun), 'combination')} had no run.")
     if missing := report.missing_repetitions:
         sentences.append(f"{format_count(len(missing), 'regression')} had only some of the planned runs.")
+    if report.early_stops:
+        sentences.append("Known failures cut the testing short.")
     return " ".join(sentences) or "Nothing failed."
 
 
@@ -110,6 +112,7 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
         lines.append("The campaign has not ended. If it was stopped, the same command continues it.")
     elif report.untried_seeds:
         lines.append(f"Not run: {format_count(report.untried_seeds, 'seed')} of the file.")
+    lines += (f"Not run: {stop}." for stop in report.early_stops)
     if report.missing_clusters:
         lines.append(f"No worker could run these clusters: {join_with_and(report.missing_clusters)}.")
     if tolerated := sum(report.tolerated_runs.values()):
