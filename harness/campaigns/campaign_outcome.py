@@ -79,7 +79,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     # The results of the comparisons with baseline builds, in the same order as the configurations that requested them.
     compared: tuple[Comparison, ...] = ()
     tolerate: int | str | None = None
-    early_stops: tuple[str, ...] = ()  # what did not run because known failures reached a limit on violations
+    early_stops: tuple[str, ...] = ()  # what the limits on violations have cut off
 
     @property
     def rises(self) -> list[Rise]:

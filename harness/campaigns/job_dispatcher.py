@@ -85,6 +85,7 @@ class JobDispatcher:
         self._started_at = 0.0
         self._next_output_at = 0.0
         self._is_stopping = False
+        self._early_stops: tuple[str, ...] = ()
 
     def run_all_jobs(self, startup_seconds: float = 0.0) -> CampaignReport:
         """Runs jobs until none is left, the budget is spent, or the user interrupts the campaign."""
@@ -119,6 +120,8 @@ class JobDispatcher:
         return True
 
     def _submit_and_collect_jobs(self) -> bool:
+        if not self._has_spent_budget():  # A limit that is reached later cuts nothing off.
+            self._early_stops = tuple(self._describe_early_stops())
         if not self._is_stopping:
             self._fill_pool_with_jobs()
         is_over = self._is_stopping or self._has_reached_limit()
@@ -168,19 +171,12 @@ class JobDispatcher:
         return 0 < self._campaign.stop_after <= violations
 
     def _describe_early_stops(self) -> Iterator[str]:
-        """Names the limits on violations that known failures alone have reached. They may hide a new failure."""
-        cells, has_new_failure = self._metadata.cells, self._results.has_new_failure
-        if (
-            self._has_enough_violations()
-            and self._scheduler.find_unfinished_cells()
-            and not self._has_spent_budget()
-            and not any(map(has_new_failure, range(len(cells))))
-        ):
-            yield f"the rest of the campaign: known failures reached stop_after = {self._campaign.stop_after}"
+        """Known failures count towards the limits on violations, so even a pass can be cut short."""
+        if self._has_enough_violations() and self._scheduler.find_unfinished_cells():
+            yield f"the rest of the campaign: violations reached stop_after = {self._campaign.stop_after}"
         for index in self._scheduler.find_stopped_cells():
-            if not has_new_failure(index):
-                cell = cells[index]
-                yield f"further runs of {cell.label}: known failures reached enough = {cell.max_violations}"
+            cell = self._metadata.cells[index]
+            yield f"further runs of {cell.label}: violations reached enough = {cell.max_violations}"
 
     def _estimate_next_run_seconds(self) -> float:
         """Returns 0 while a cell lacks its least number of runs, which matter more than ending in time."""
@@ -335,5 +331,5 @@ class JobDispatcher:
             groups=self._results.group_failures(),
             missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
             tolerate=self._campaign.tolerate,
-            early_stops=tuple(self._describe_early_stops()),
+            early_stops=self._early_stops,
         )

@@ -99,26 +99,25 @@ def test_regression_counts_once_towards_stop_after(tmp_path):
     assert [tally.run_count for tally in report.results.tallies] == [3, 3]
 
 
-@pytest.mark.parametrize(
-    "key, seeds, runs, is_cut_short",
-    [
-        ("stop_after", "fresh", 9, True),
-        ("stop_after", "fresh", 2, False),
-        ("stop_after", "1..2", 9, False),
-        ("enough", "fresh", 9, True),
-        ("enough", "1..2", 9, False),
-    ],
-)
+@pytest.mark.parametrize("key", ["stop_after", "enough"])
+@pytest.mark.parametrize("seeds, runs, is_cut_short", [("fresh", 9, True), ("fresh", 2, False), ("1..2", 9, False)])
 def test_pass_says_that_known_failures_ended_it_early(tmp_path, key, seeds, runs, is_cut_short):
     matrix = Matrix(seeds=seeds, enough=2 if key == "enough" else 0)
     campaign = Campaign("x", (matrix,), runs=runs, stop_after=2 if key == "stop_after" else 0)
     runner = FakeRunner(lambda _: STALE_FOLLOWER_READ)
     first = run_fake_campaign(tmp_path, runner, campaign)
-    assert first.not_run == []
     list_or_mark_campaign_failures(str(first.folder), known_="all")
 
     report = run_fake_campaign(tmp_path, runner, campaign, fresh=True)
     assert (report.results.run_count, report.outcome) == (2, "pass")
     assert [line.endswith(f"{key} = 2") for line in report.not_run] == [True] * is_cut_short
     for name in ("summary.md", "junit.xml"):
-        assert ("known failures reached" in (report.folder / name).read_text()) == is_cut_short
+        assert ("violations reached" in (report.folder / name).read_text()) == is_cut_short
+
+
+def test_combination_with_enough_violations_is_named_after_others_spent_the_budget(tmp_path):
+    campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), runs=6)
+    runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
+    report = run_fake_campaign(tmp_path, runner, campaign)
+    assert [tally.run_count for tally in report.results.tallies] == [5, 1]
+    assert ["pause" in line for line in report.not_run] == [True]
