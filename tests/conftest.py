@@ -20,6 +20,8 @@ from xdist.scheduler import LoadGroupScheduling
 from xdist.workermanage import WorkerController
 
 from splitbrain.checker.scheduling.machine_limits import count_available_cores
+from splitbrain.harness.config.user_workloads import _source_files_by_workload
+from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.sampling import THOROUGH
 
 SLOW_TEST_SECONDS = 5
@@ -208,6 +210,17 @@ def uses_module_fixture(item: pytest.Item) -> bool:
     """Returns whether the test uses a fixture that is built once for several tests, such as a cluster."""
     fixtures = [definitions[-1] for definitions in item._fixtureinfo.name2fixturedefs.values()]
     return any(fixture.scope != "function" and fixture.baseid for fixture in fixtures)
+
+
+@pytest.fixture(autouse=True)
+def _forget_user_workloads() -> Generator[None]:
+    """Loading an adapter or a stored run can register workloads, which later tests would take for built-in ones."""
+    originals = [(registry, dict(registry)) for registry in (WORKLOADS, _source_files_by_workload)]
+    yield
+    for registry, original in originals:
+        if registry != original:
+            registry.clear()
+            registry.update(original)
 
 
 @pytest.fixture

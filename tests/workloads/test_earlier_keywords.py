@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -50,6 +49,5 @@ def test_file_need_not_name_the_final_phase_of_a_queue_or_watch(name: str, tmp_p
         f"w = WORKLOADS[{name!r}]\n"
         "MINE = Workload('mine', w.model, w.says, (*w.kinds, w.final), w.make, w.update, final=w.final)\n"
     )
-    with patch.dict(WORKLOADS), patch.dict(user_workloads._source_files_by_workload):
-        user_workloads.register_workload_file(str(file))
-        assert WORKLOADS["mine"].final_phase is WORKLOADS[name].final_phase
+    user_workloads.register_workload_file(str(file))
+    assert WORKLOADS["mine"].final_phase is WORKLOADS[name].final_phase

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -63,12 +62,8 @@ class Bank(System):
 
 
 @pytest.fixture(autouse=True)
-def _restore_workload_catalog(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _restore_import_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "path", list(sys.path))
-    original = dict(WORKLOADS)
-    yield
-    WORKLOADS.clear()
-    WORKLOADS.update(original)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from splitbrain.harness.config.load_variation import list_flexible_workloads, li
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
-from splitbrain.harness.config.user_workloads import _source_files_by_workload, register_workload_file
+from splitbrain.harness.config.user_workloads import register_workload_file
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
@@ -69,15 +69,13 @@ def test_bad_options_are_refused(plan, message):
 
 
 @pytest.mark.parametrize("original", ["register", "set"])
-def test_a_users_copy_of_a_workload_gets_no_variation_and_no_second_model(original, monkeypatch, tmp_path):
+def test_a_users_copy_of_a_workload_gets_no_variation_and_no_second_model(original, tmp_path):
     file = tmp_path / "mine.py"
     file.write_text(
         "from msgspec.structs import replace\n"
         "from splitbrain.workloads.catalog import WORKLOADS\n"
         f"MINE = replace(WORKLOADS[{original!r}], name='mine')\n"
     )
-    monkeypatch.setitem(WORKLOADS, "mine", None)  # so that the registration is undone
-    monkeypatch.setitem(_source_files_by_workload, "mine", str(file.resolve()))
     register_workload_file(str(file))
     assert not WORKLOADS["mine"].linearizability_model
     plan = Plan(workloads=("mine",))

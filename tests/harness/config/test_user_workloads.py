@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.config import user_workloads
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
@@ -34,15 +32,6 @@ def capture_load_error(file: Path) -> str:
     with pytest.raises(UsageError) as raised:
         copy_plan_with_workloads(Plan(), [str(file)])
     return str(raised.value)
-
-
-@pytest.fixture(autouse=True)
-def _restore_workload_catalog(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(user_workloads, "_source_files_by_workload", dict(user_workloads._source_files_by_workload))
-    original = dict(WORKLOADS)
-    yield
-    WORKLOADS.clear()
-    WORKLOADS.update(original)
 
 
 @pytest.mark.thorough
