@@ -120,9 +120,9 @@ class JobDispatcher:
         return True
 
     def _submit_and_collect_jobs(self) -> bool:
-        if not self._has_spent_budget():  # A limit that is reached later cuts nothing off.
-            self._early_stops = tuple(self._describe_early_stops())
         if not self._is_stopping:
+            if not self._has_spent_budget():  # A limit that is reached later cuts nothing off.
+                self._early_stops = tuple(self._describe_early_stops())
             self._fill_pool_with_jobs()
         is_over = self._is_stopping or self._has_reached_limit()
         if is_over:
