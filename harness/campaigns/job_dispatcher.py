@@ -121,8 +121,7 @@ class JobDispatcher:
 
     def _submit_and_collect_jobs(self) -> bool:
         if not self._is_stopping:
-            if not self._has_spent_budget():  # A limit that is reached later cuts nothing off.
-                self._early_stops = tuple(self._describe_early_stops())
+            self._note_early_stops()
             self._fill_pool_with_jobs()
         is_over = self._is_stopping or self._has_reached_limit()
         if is_over:
@@ -170,6 +169,12 @@ class JobDispatcher:
         violations = sum(min(count, 1) if cell.regression else count for cell, count in pairs)
         return 0 < self._campaign.stop_after <= violations
 
+    def _note_early_stops(self) -> None:
+        """A limit that is reached after the budget is spent cuts nothing off."""
+        self._early_stops = tuple(
+            stop for stop in self._describe_early_stops() if stop in self._early_stops or not self._has_spent_budget()
+        )
+
     def _describe_early_stops(self) -> Iterator[str]:
         """Known failures count towards the limits on violations, so even a pass can be cut short."""
         if self._has_enough_violations() and self._scheduler.find_unfinished_cells():
@@ -213,20 +218,27 @@ class JobDispatcher:
         """Loads the results from before the campaign was interrupted or killed."""
         finished_keys = set()
         for result in read_journal(self._folder):
-            self._count_job_result(result)
+            self._restore_job_result(result)
             finished_keys.add(result.key)
         for result in recover_runs_missing_from_journal(
             self._folder, self._metadata.cells, self._progress, skip=finished_keys
         ):
             finished_keys.add(result.key)
             self._journal.append_result(result)
-            self._count_job_result(result)
+            self._restore_job_result(result)
         self._priority_jobs = [job for job in self._priority_jobs if job.key not in finished_keys]
         self._results.apply_marks(self._marks)
         self._restored_job_count = len(self._results.records)
-        self._started_seed_count = self._results.run_count
         if self._results.records:
             self._progress.print_message(f"{self._results.progress_text} are done")
+
+    def _restore_job_result(self, result: JobResult) -> None:
+        """Counts a stored result, with the budget as it was when the job ended."""
+        self._count_job_result(result)
+        self._started_seed_count = self._results.run_count
+        self._started_at = time.monotonic() - self._results.elapsed_seconds
+        if result.record.outcome == Outcome.VIOLATION:
+            self._note_early_stops()
 
     def _fill_pool_with_jobs(self) -> None:
         while self._priority_jobs:

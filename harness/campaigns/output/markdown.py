@@ -85,6 +85,8 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
         sentences.append(f"{format_count(len(unrun), 'combination')} had no run.")
     if missing := report.missing_repetitions:
         sentences.append(f"{format_count(len(missing), 'regression')} had only some of the planned runs.")
+    if report.early_stops:
+        sentences.append("A limit on violations cut the testing short.")
     return " ".join(sentences) or "Nothing failed."
 
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+from unittest.mock import patch
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -113,6 +114,7 @@ def test_pass_says_that_known_failures_ended_it_early(tmp_path, key, seeds, runs
     assert [line.endswith(f"{key} = 2") for line in report.not_run] == [True] * is_cut_short
     for name in ("summary.md", "junit.xml"):
         assert ("violations reached" in (report.folder / name).read_text()) == is_cut_short
+    assert ("known. A limit on violations" in (report.folder / "summary.md").read_text()) == is_cut_short
 
 
 def test_combination_with_enough_violations_is_named_after_others_spent_the_budget(tmp_path):
@@ -120,4 +122,18 @@ def test_combination_with_enough_violations_is_named_after_others_spent_the_budg
     runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
     report = run_fake_campaign(tmp_path, runner, campaign)
     assert [tally.run_count for tally in report.results.tallies] == [5, 1]
-    assert ["pause" in line for line in report.not_run] == [True]
+    (line,) = report.not_run
+    assert re.fullmatch("further runs of .*pause.*: violations reached enough = 1", line)
+
+
+@pytest.mark.parametrize("budget", [{"runs": 6}, {"time": "90s"}])
+def test_resumed_campaign_remembers_what_was_cut_short(tmp_path, monkeypatch, budget):
+    monkeypatch.setattr(JobDispatcher, "_elapsed_seconds", property(lambda self: 15 * self._results.run_count))
+    campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), **budget)
+    runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
+    die_after_runs = patch("splitbrain.harness.campaigns.campaign.shrink_new_failures", side_effect=SystemExit)
+    with die_after_runs, pytest.raises(SystemExit):
+        run_fake_campaign(tmp_path, runner, campaign)
+
+    (line,) = run_fake_campaign(tmp_path, FakeRunner(), campaign).not_run
+    assert line.endswith("enough = 1")
