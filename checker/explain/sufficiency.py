@@ -30,6 +30,7 @@ from .violation_message import IMPOSSIBLE_ALONE
 
 _MAX_OPS = 20_000
 _MAX_SUPPORTING_OPS = 8
+_MAX_SUPPORTED_CORE_OPS = 64  # Nobody checks a longer proof by eye, and each trial of it can take seconds.
 _MAX_STEPS = 60_000
 """For all trials together. Each operation in a trial also counts as a step."""
 _MAX_ORDERED_STEPS = 1_500  # Its steps are slow, and it completes its counterexamples by itself.
@@ -75,7 +76,7 @@ def verify_counterexample(
         claim = "are impossible together, given the rest of the history"
         verdict.explanation = verdict.explanation.replace(IMPOSSIBLE_ALONE, claim)
         verdict.reason = verdict.reason.replace(IMPOSSIBLE_ALONE, claim)
-        support = trials.find_support(core)
+        support = trials.find_support(core) if len(core) <= _MAX_SUPPORTED_CORE_OPS else []
         # Without the wrong response, the rest must prove nothing. Otherwise the support shows another violation.
         wrong = _look_up_rows([verdict.first_impossible], core) if verdict.first_impossible else []
         rest = [op for op in core if op not in wrong] if wrong and not allows_stale_reads else []

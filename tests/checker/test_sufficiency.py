@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import islice
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, Model, ModelError, Op, Verdict, check, make_model
+from splitbrain.checker.explain.sufficiency import verify_counterexample
 from splitbrain.checker.models.catalog import MODELS
 from tests.support.checker.atomic_histories import MACHINES, HistorySize, corrupt_responses, generate_history
 from tests.support.checker.concurrent_clients import sequential_events
@@ -87,3 +89,13 @@ def test_omitted_adds_do_not_replace_the_read_that_saw_an_element() -> None:
     verdict = check(History.from_events(events), make_model("grow-only-set"))
     assert [row["process"] for row in verdict.core] == [1, 2, 3]
     assert verdict.core_is_sufficient
+
+
+@pytest.mark.parametrize("length, is_extended", [(3, True), (100, False)])
+def test_only_a_short_counterexample_is_worth_further_checks(length: int, *, is_extended: bool) -> None:
+    history = History.from_events(sequential_events(*[({"f": "add", "value": 1}, {})] * 110))
+    verdict = Verdict(verdict="invalid", core=[op.as_dict() for op in islice(history, length)])
+    recheck = Mock(return_value="valid")
+    verify_counterexample(verdict, history, make_model("counter"), recheck)
+    assert (recheck.call_count > 1) == is_extended
+    assert not verdict.core_is_sufficient
