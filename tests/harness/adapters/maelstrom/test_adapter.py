@@ -28,6 +28,7 @@ from splitbrain.harness.adapters.maelstrom.node import MessageLog
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.reanalysis import reanalyze_run
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -461,3 +462,4 @@ def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(
     assert check_result["verdict"] == verdict, result.reasons
     assert (result.outcome == Outcome.VIOLATION) == (verdict == "invalid"), result.reasons
     assert 'id="messages"' in (Path(result.run) / "report.html").read_text(), "it draws the messages"
+    assert reanalyze_run(Path(result.run)).list_differences() == []
