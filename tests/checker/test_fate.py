@@ -15,7 +15,7 @@ from splitbrain.checker.fate.description import list_fate_lines
 from splitbrain.checker.fate.record import Anomaly, Fate
 from splitbrain.checker.fate.verdicts import add_fate
 from tests.support.checker.faulty_replicas import UPDATES, FaultyReplicas
-from tests.support.sampling import seeds, tiered_params
+from tests.support.sampling import REPETITION, seeds
 
 BUDGET = Budget(steps=20_000, seconds=None)
 LOSSES = {Anomaly.LOST, Anomaly.RESURRECTED, Anomaly.VANISHED}
@@ -286,7 +286,7 @@ def test_lost_transaction_is_called_lost_before_adyas_term(monkeypatch, max_trac
 @pytest.mark.sampled(every=4)
 @pytest.mark.parametrize("model", UPDATES)
 @pytest.mark.parametrize("defect", ["lag", "lasting lag", "rollback", "drop", "skip"])
-@pytest.mark.parametrize("part", tiered_params(range(4), gate=[0]))
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=REPETITION) for part in (1, 2, 3))])
 def test_generated_history_never_gets_a_wrong_anomaly(model: str, defect: str, part: int) -> None:
     true = {"rollback": LOSSES - {Anomaly.RESURRECTED}, "drop": LOSSES, "skip": {Anomaly.DIVERGED}}.get(
         defect, {Anomaly.STALE}

@@ -16,7 +16,7 @@ from splitbrain.checker.__main__ import main
 from splitbrain.checker.file_check import check_file, parse_initial_value
 from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker.concurrent_clients import Event
-from tests.support.sampling import tiered_params
+from tests.support.sampling import REPETITION, tiered_params
 
 STATUSES = {"valid": 0, "invalid": 1, "unknown": 3}
 QUESTION = 2
@@ -148,7 +148,7 @@ def check_in_every_way(case: Case, rng: Random, path: Path) -> dict[str, int]:
     return statuses
 
 
-@pytest.mark.parametrize("seed_count", tiered_params([20, 300], gate=[20]))
+@pytest.mark.parametrize("seed_count", [*tiered_params([20, 100], gate=[20]), pytest.param(300, marks=REPETITION)])
 def test_all_interfaces_agree(tmp_path: Path, seed_count: int) -> None:
     counts: Counter[int] = Counter()
     for seed in range(seed_count):

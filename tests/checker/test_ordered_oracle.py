@@ -42,10 +42,8 @@ def compare_with_oracle(seed):
     "seeds",
     [
         range(500),
-        *(
-            pytest.param(range(start, start + BATCH_SIZE), marks=REPETITION if start else pytest.mark.thorough)
-            for start in range(0, 100_000, BATCH_SIZE)
-        ),
+        pytest.param(range(500, 2_500), marks=pytest.mark.thorough),
+        *(pytest.param(range(start, start + BATCH_SIZE), marks=REPETITION) for start in range(0, 100_000, BATCH_SIZE)),
     ],
     ids=lambda seeds: f"{seeds.start}-{seeds.stop}",
 )

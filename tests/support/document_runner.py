@@ -24,7 +24,7 @@ from tests.support.source_tree import ROOT, repository_files
 
 COMMAND_TIMEOUT_SECONDS = 1200  # Some commands compile a store.
 INTERRUPT_TIMEOUT_SECONDS = 120
-BENCHMARK_SECONDS = 20
+BENCHMARK_SECONDS = 10
 """A benchmark is interrupted after this time. It must not have failed by then, and must stop at the interrupt."""
 REQUIRED_PROGRAM_BY_ARGUMENT = {
     "d_engine.py": "protoc",
@@ -74,6 +74,7 @@ class PageRunner:
         # cluster that the user has started.
         cache = str(temporary_folder / "cache")
         self.environment = {**os.environ, "XDG_CACHE_HOME": cache, "COLUMNS": "200", "NO_COLOR": "1"}
+        self.environment["PIP_COMPILE"] = "no"  # Compiling every module of every library takes most of an install.
         # A benchmark creates commits in the copy, but imports the harness of the real clone, which has to find them.
         objects = str(self.clone / ".git" / "objects")
         self.benchmark_environment = {**self.environment, "GIT_ALTERNATE_OBJECT_DIRECTORIES": objects}

@@ -24,6 +24,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 from tests.support.harness.cli import RunCli
 from tests.support.harness.recorded_seeds import get_recorded_seed
+from tests.support.sampling import REPETITION
 
 CAMPAIGN = """
 name = "words"
@@ -87,7 +88,7 @@ def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
         pytest.param("timeout-says-no", marks=pytest.mark.thorough),
     ],
 )
-@pytest.mark.parametrize("further_seeds", [0, pytest.param(12, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("further_seeds", [0, pytest.param(12, marks=REPETITION)])
 def test_rewording_messages_does_not_change_signatures(
     bug: str, further_seeds: int, reverse_all_messages: Callable[[], None]
 ) -> None:

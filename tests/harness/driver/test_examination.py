@@ -22,7 +22,7 @@ from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
-from tests.support.sampling import seeds, tiered_params
+from tests.support.sampling import REPETITION, seeds, tiered_params
 
 PLAN = Plan(nodes=3, seconds=4.0, rate=50.0, concurrency=3, faults=())
 STOP_SECONDS = 3
@@ -295,9 +295,10 @@ def list_rules(log):
 @pytest.mark.parametrize("stops", [True, False])
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("workload, share", [("append", 0.1), ("append", 0.6), ("register", 0.3), ("set", 0.2)])
-def test_reads_that_are_stale_by_chance_have_one_name(workload, share, nodes, stops):
+@pytest.mark.parametrize("part", [slice(6), pytest.param(slice(6, None), marks=REPETITION)], ids=["first", "rest"])
+def test_reads_that_are_stale_by_chance_have_one_name(workload, share, nodes, stops, part):
     plan = replace(PLAN, nodes=nodes, workloads=(workload,))
-    for seed in seeds(25):
+    for seed in seeds(25)[part]:
         log = run_store(miss_last_update(share, seed), stops=stops, plan=replace(plan, seed=seed))
         assert list_rules(log) == {"stale-read"}, seed
 

@@ -39,7 +39,7 @@ from splitbrain.raftnode.__main__ import parse_raft_settings_option
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.messages import Limits
 from tests.support.harness.recorded_seeds import get_recorded_seed
-from tests.support.sampling import scaled_count
+from tests.support.sampling import REPETITION
 from tests.support.source_tree import ROOT
 
 CHAOS_PLAN = Plan(cluster="sim", faults=("chaos",))
@@ -56,11 +56,11 @@ def find_failing_seeds(bug: str, count: int) -> list[RunResult]:
     """Returns the results of the first seeds that show the bug."""
     results: list[RunResult] = []
     for seed in range(1, 500):
+        if len(results) == count:
+            break
         result = simulate_seed(msgspec.structs.replace(CHAOS_PLAN, seed=seed, build=f"bug:{bug}"))
         if result.failure:
             results.append(result)
-        if len(results) == count:
-            break
     return results
 
 
@@ -70,11 +70,14 @@ def plan_of_result(result: RunResult) -> Plan:
 
 
 @pytest.mark.thorough
-def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -> None:
+@pytest.mark.parametrize("further_seeds", [0, pytest.param(5, marks=REPETITION)])
+def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace(further_seeds: int) -> None:
     replayed = 0
     checks = set()
     for bug in FREQUENT_BUGS:
-        for failed_seed in find_failing_seeds(bug, scaled_count(5)):
+        recorded = simulate_seed(msgspec.structs.replace(CHAOS_PLAN, seed=get_recorded_seed(bug), build=f"bug:{bug}"))
+        for failed_seed in (recorded, *find_failing_seeds(bug, further_seeds)):
+            assert failed_seed.failure, bug
             generated = generate_scenario(plan_of_result(failed_seed))
             run = simulate(generated)
             encoded = msgspec.json.encode(build_replay_scenario(generated, run.log, failed_seed.failure))
@@ -85,7 +88,7 @@ def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace() -
             ), (bug, failed_seed.seed)
             replayed += 1
             checks.add(str(failed_seed.failure))
-    assert replayed == len(FREQUENT_BUGS) * scaled_count(5)
+    assert replayed == len(FREQUENT_BUGS) * (1 + further_seeds)
     assert len(checks) >= 8, checks
 
 

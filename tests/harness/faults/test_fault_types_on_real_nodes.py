@@ -15,6 +15,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
+from tests.support.sampling import REPETITION
 
 # A group has at most one fault type that kills nodes. Power cuts run alone, because other faults need running nodes.
 CONCURRENT_GROUPS = (
@@ -35,6 +36,8 @@ CONCURRENT_GROUPS = (
     ("compound",),
 )
 BUILTIN_STORE_TYPES = [name for name in SCHEDULABLE_TYPES if name != "hold"]  # which needs a Go store
+DERIVED_TYPES = {"transfer", "snapshot", "maintenance", "members", "clog", "compound"}
+"""These need nothing of a container that the other types do not need too."""
 TIME_SCALES = (1.0, 2.0, 4.0)
 
 
@@ -91,8 +94,16 @@ def test_concurrent_fault_types_all_take_effect_on_local_nodes(fault_types: tupl
 
 @pytest.mark.slow
 @pytest.mark.thorough
-@pytest.mark.parametrize("fault_type", BUILTIN_STORE_TYPES)
-@pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=pytest.mark.docker)])
+@pytest.mark.parametrize(
+    "cluster, fault_type",
+    [
+        *(("local", name) for name in BUILTIN_STORE_TYPES),
+        *(
+            pytest.param("docker", name, marks=[pytest.mark.docker, *([REPETITION] if name in DERIVED_TYPES else [])])
+            for name in BUILTIN_STORE_TYPES
+        ),
+    ],
+)
 def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: str, tmp_path: Path) -> None:
     """The run must meet every pass criterion, including the throughput under faults.
 

@@ -14,6 +14,7 @@ from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster
+from tests.support.sampling import REPETITION
 
 
 @pytest.fixture
@@ -72,7 +73,7 @@ def test_schedule_of_a_run_without_faults_is_accepted(make_run, run_schedule):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", [*range(10), *(pytest.param(seed, marks=REPETITION) for seed in range(10, 40))])
 def test_schedule_of_simulated_chaos_does_not_accuse_the_correct_store(tmp_path, seed):
     plan = Plan(cluster="sim", rate=30.0, seed=seed, out=str(tmp_path))
     original = run_plan(msgspec.structs.replace(plan, faults=("chaos",)), SilentProgress(), report=False)
