@@ -170,10 +170,10 @@ class JobDispatcher:
         return 0 < self._campaign.stop_after <= violations
 
     def _note_early_stops(self) -> None:
-        """A limit that is reached after the budget is spent cuts nothing off."""
-        self._early_stops = tuple(
-            stop for stop in self._describe_early_stops() if stop in self._early_stops or not self._has_spent_budget()
-        )
+        stops = tuple(self._describe_early_stops())
+        # A limit that is reached after the budget is spent cuts nothing off.
+        if stops != self._early_stops and not self._has_spent_budget():
+            self._early_stops = stops
 
     def _describe_early_stops(self) -> Iterator[str]:
         """Known failures count towards the limits on violations, so even a pass can be cut short."""
@@ -218,27 +218,21 @@ class JobDispatcher:
         """Loads the results from before the campaign was interrupted or killed."""
         finished_keys = set()
         for result in read_journal(self._folder):
-            self._restore_job_result(result)
+            self._count_job_result(result)
+            self._early_stops = result.early_stops or self._early_stops
             finished_keys.add(result.key)
         for result in recover_runs_missing_from_journal(
             self._folder, self._metadata.cells, self._progress, skip=finished_keys
         ):
             finished_keys.add(result.key)
             self._journal.append_result(result)
-            self._restore_job_result(result)
+            self._count_job_result(result)
         self._priority_jobs = [job for job in self._priority_jobs if job.key not in finished_keys]
         self._results.apply_marks(self._marks)
         self._restored_job_count = len(self._results.records)
+        self._started_seed_count = self._results.run_count
         if self._results.records:
             self._progress.print_message(f"{self._results.progress_text} are done")
-
-    def _restore_job_result(self, result: JobResult) -> None:
-        """Counts a stored result, with the budget as it was when the job ended."""
-        self._count_job_result(result)
-        self._started_seed_count = self._results.run_count
-        self._started_at = time.monotonic() - self._results.elapsed_seconds
-        if result.record.outcome == Outcome.VIOLATION:
-            self._note_early_stops()
 
     def _fill_pool_with_jobs(self) -> None:
         while self._priority_jobs:
@@ -294,9 +288,10 @@ class JobDispatcher:
         # Count the result before writing it to the journal. If the disk is full and the write raises, a violation in
         # this result is then still reflected in the campaign's outcome.
         self._count_job_result(result)
-        self._journal.append_result(result)
         if result.record.outcome == Outcome.VIOLATION:
             self._results.apply_marks(self._marks)
+            self._note_early_stops()
+        self._journal.append_result(replace(result, early_stops=self._early_stops))
         if job.keeps_folder:
             run = f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
             self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.headline}")

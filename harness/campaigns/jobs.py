@@ -126,6 +126,7 @@ class JobResult(msgspec.Struct, frozen=True):
     is_rerun: bool = msgspec.field(default=False, name="witness")
     # The time from the campaign's start to the job's end.
     elapsed_seconds: float = msgspec.field(default=0.0, name="at")
+    early_stops: tuple[str, ...] = ()  # what the limits on violations had cut off by then
 
     @property
     def key(self) -> JobKey:

@@ -66,10 +66,7 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
         else:
             ET.SubElement(case, "skipped", message="not run")
         yield case
-    if missing := [*report.missing_repetitions, *report.early_stops]:
-        case = ET.Element("testcase", classname=report.metadata.campaign, name="all planned runs", time="0")
-        ET.SubElement(case, "skipped", message=_sanitize_for_xml(f"not run: {'; '.join(missing)}"))
-        yield case
+    yield from _generate_test_case_for_missing_runs(report)
     for rise in report.rises:
         name = _sanitize_for_xml(f"rate of {rise.entry.signature} ({rise.now.setup})")
         case = ET.Element("testcase", classname=report.metadata.campaign, name=name, time="0")
@@ -79,6 +76,20 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
         comparison = cell_comparison.comparison
         case = _make_test_case(report, cell_comparison.cell, f"against {comparison.a}", comparison.wall_seconds)
         _add_outcome_element(case, comparison.outcome, [comparison.message], is_known=False)
+        yield case
+
+
+def _generate_test_case_for_missing_runs(report: CampaignReport) -> Iterator[ET.Element]:
+    case = ET.Element("testcase", classname=report.metadata.campaign, name="all planned runs", time="0")
+    errors = [f"no worker can run the cluster {name}" for name in report.missing_clusters]
+    if not report.ended:
+        errors.append("the campaign has not ended")
+    missing = [*report.missing_repetitions, *report.early_stops]
+    if errors:
+        _add_outcome_element(case, Outcome.INCONCLUSIVE, errors + missing, is_known=False)
+    elif missing:
+        ET.SubElement(case, "skipped", message=_sanitize_for_xml(f"not run: {'; '.join(missing)}"))
+    if errors or missing:
         yield case
 
 

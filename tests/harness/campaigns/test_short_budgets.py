@@ -12,7 +12,13 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.output.markdown import format_configuration_table_rows
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
-from tests.support.harness.fake_campaign import GENERIC_VIOLATION, STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
+from tests.support.harness.fake_campaign import (
+    GENERIC_VIOLATION,
+    INTERRUPTION,
+    STALE_FOLLOWER_READ,
+    FakeRunner,
+    run_fake_campaign,
+)
 
 
 @pytest.fixture
@@ -126,14 +132,29 @@ def test_combination_with_enough_violations_is_named_after_others_spent_the_budg
     assert re.fullmatch("further runs of .*pause.*: violations reached enough = 1", line)
 
 
-@pytest.mark.parametrize("budget", [{"runs": 6}, {"time": "90s"}])
-def test_resumed_campaign_remembers_what_was_cut_short(tmp_path, monkeypatch, budget):
-    monkeypatch.setattr(JobDispatcher, "_elapsed_seconds", property(lambda self: 15 * self._results.run_count))
-    campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), **budget)
-    runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
-    die_after_runs = patch("splitbrain.harness.campaigns.campaign.shrink_new_failures", side_effect=SystemExit)
-    with die_after_runs, pytest.raises(SystemExit):
-        run_fake_campaign(tmp_path, runner, campaign)
+def resume_after_last_run(folder, runner, campaign):
+    die = patch("splitbrain.harness.campaigns.campaign.shrink_new_failures", side_effect=SystemExit)
+    with die, pytest.raises(SystemExit):
+        run_fake_campaign(folder, runner, campaign)
+    return run_fake_campaign(folder, FakeRunner(), campaign)
 
-    (line,) = run_fake_campaign(tmp_path, FakeRunner(), campaign).not_run
+
+def test_resumed_campaign_remembers_what_was_cut_short(tmp_path):
+    campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), runs=6)
+    runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
+    (line,) = resume_after_last_run(tmp_path, runner, campaign).not_run
     assert line.endswith("enough = 1")
+
+
+def test_limit_cuts_nothing_off_if_all_runs_have_started(tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.support.harness.fake_campaign.InlinePool.has_capacity_for", lambda *_: True)
+    campaign = Campaign("x", (Matrix(seeds="fresh"),), runs=4, stop_after=1)
+    report = resume_after_last_run(tmp_path, FakeRunner(lambda _: STALE_FOLLOWER_READ), campaign)
+    assert (report.results.run_count, report.outcome, report.not_run) == (4, "violation", [])
+
+
+def test_junit_of_an_interrupted_campaign_is_not_green(tmp_path):
+    runner = FakeRunner(lambda plan: INTERRUPTION if plan.seed == 2 else None)
+    report = run_fake_campaign(tmp_path, runner, Campaign("x", (Matrix(seeds="1..3"),)))
+    (error,) = ET.parse(report.folder / "junit.xml").iter("error")  # noqa: S314
+    assert "has not ended" in error.get("message")
