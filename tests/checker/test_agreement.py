@@ -128,8 +128,7 @@ def test_all_small_histories_agree_with_brute_force(model: Model, shapes: list[s
 @pytest.mark.parametrize(
     "model,shapes,count,one_in",
     [
-        (Register(), REGISTER_SHAPES, 3, 7),
-        pytest.param(Register(), REGISTER_SHAPES, 3, 1, marks=REPETITION),
+        (Register(), REGISTER_SHAPES, 3, 1),
         pytest.param(Register(), REGISTER_SHAPES, 4, 31, marks=REPETITION),
         pytest.param(AppendList(), LIST_SHAPES, 4, 31, marks=REPETITION),
         (KeyValueStrings(), STRING_SHAPES, 3, 3),
