@@ -1,4 +1,4 @@
-"""Verifies that a verdict's counterexample proves the violation, and completes it if it does not.
+"""Verifies that a verdict's counterexample proves the violation, and completes a short one that does not.
 
 A set of operations is *sufficient* if it is invalid alone, and also together with all other requests, each with an
 unknown outcome. The first test is too weak by itself: a read of 5 is invalid alone just because write(5) is left out.

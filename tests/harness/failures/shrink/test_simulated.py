@@ -52,7 +52,7 @@ def find_failing_scenario(bug: str, strategy: str = "storm") -> Scenario:
 
 @pytest.fixture(scope="module", autouse=True)
 def _scale_salts() -> Iterator[None]:
-    """Makes the shrinker simulate each candidate with fewer salts. test_shrunk_scenarios.py uses all of them."""
+    """Makes the shrinker simulate each candidate with fewer salts. The commands of the manual use all."""
     counts = tuple(min(scaled_count(count), count // 3) for count in simulated.SALT_COUNTS)
     held_out = simulated.HELD_OUT_SALTS
     with pytest.MonkeyPatch.context() as patch:
