@@ -158,3 +158,13 @@ def test_junit_of_an_interrupted_campaign_is_not_green(tmp_path):
     report = run_fake_campaign(tmp_path, runner, Campaign("x", (Matrix(seeds="1..3"),)))
     (error,) = ET.parse(report.folder / "junit.xml").iter("error")  # noqa: S314
     assert "has not ended" in error.get("message")
+
+
+def test_junit_names_a_cluster_that_no_worker_can_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        "tests.support.harness.fake_campaign.InlinePool.lacks_cluster", lambda _, name: name == "docker"
+    )
+    matrices = Matrix(seeds="fresh"), Matrix(seeds="fresh", clusters=("docker",))
+    report = run_fake_campaign(tmp_path, FakeRunner(), Campaign("x", matrices, runs=2))
+    (error,) = ET.parse(report.folder / "junit.xml").iter("error")  # noqa: S314
+    assert "no worker can run the cluster docker" in error.get("message")
