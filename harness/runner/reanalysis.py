@@ -17,7 +17,7 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.output import STDERR, STDOUT
 from splitbrain.harness.reports.causes.story import tell_story
-from splitbrain.harness.reports.message_diagram import MESSAGES_FILE, NODE_MESSAGE_LOG
+from splitbrain.harness.reports.message_diagram import MESSAGES_FILE
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.run_dir import LEFT_OUT_FILE
@@ -54,9 +54,6 @@ def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _:
     register_user_workloads(log.plan)
     if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
         resolve_plan(log.plan)
-    if log.node_logs and (folder / MESSAGES_FILE).exists():  # It has replaced the nodes' logs of messages.
-        for spans in log.node_logs.spans.values():
-            spans[:] = [span for span in spans if span.path.name != NODE_MESSAGE_LOG]
     analysis = analyze_run(log, print_message)
     analysis.caveats += [line for line in stored.metadata.get("caveats", ()) if line.startswith(MASKING_CAVEAT)]
     current = join_analysis(folder, stored.metadata, log, analysis)
@@ -90,5 +87,7 @@ def _list_gaps(folder: Path, log: RunLog) -> Iterator[str]:
     left_out = folder / "nodes" / LEFT_OUT_FILE
     if left_out.exists() and any(name in left_out.read_text() for name in (STDERR, STDOUT)):
         yield f"the logs in nodes/{LEFT_OUT_FILE} were shortened; they keep the errors that the first analysis found"
+    if (folder / MESSAGES_FILE).exists():
+        yield f"the nodes' standard output was not searched for errors again, since {MESSAGES_FILE} has replaced it"
     if list_needed_variables(log.plan.options):
         yield "secrets were masked after the first analysis, so a line that had one may be judged differently"

@@ -19,6 +19,7 @@ from splitbrain.harness.analysis.node_exits import drop_exit_judgments, judge_re
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
+from splitbrain.harness.reports.message_diagram import MESSAGES_FILE, NODE_MESSAGE_LOG
 from splitbrain.harness.run_dir import has_node_data
 from splitbrain.harness.runner.result_masking import mask_run_log
 from splitbrain.harness.util.errors import UsageError
@@ -55,6 +56,9 @@ def read_run_log(folder: Path) -> RunLog:
     except (OSError, EOFError, zlib.error, *JSON_DECODE_ERRORS) as error:
         raise UsageError(f"{path} cannot be read: {error}") from error
     log = _move_node_logs(log, folder.joinpath)
+    if log.node_logs and (folder / MESSAGES_FILE).exists():  # It has replaced the nodes' logs of messages.
+        for spans in log.node_logs.spans.values():
+            spans[:] = [span for span in spans if span.path.name != NODE_MESSAGE_LOG]
     yield_names_to_custom_faults(log.plan.custom_faults)
     judge_recorded_exits(log)
     try:

@@ -462,4 +462,6 @@ def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(
     assert check_result["verdict"] == verdict, result.reasons
     assert (result.outcome == Outcome.VIOLATION) == (verdict == "invalid"), result.reasons
     assert 'id="messages"' in (Path(result.run) / "report.html").read_text(), "it draws the messages"
-    assert reanalyze_run(Path(result.run)).list_differences() == []
+    reanalysis = reanalyze_run(Path(result.run))
+    assert reanalysis.list_differences() == []
+    assert any("standard output" in gap for gap in reanalysis.gaps)
