@@ -219,13 +219,13 @@ class JobDispatcher:
         finished_keys = set()
         for result in read_journal(self._folder):
             self._count_job_result(result)
-            self._early_stops = result.early_stops or self._early_stops
+            self._early_stops = result.early_stops
             finished_keys.add(result.key)
         for result in recover_runs_missing_from_journal(
             self._folder, self._metadata.cells, self._progress, skip=finished_keys
         ):
             finished_keys.add(result.key)
-            self._journal.append_result(result)
+            self._journal.append_result(replace(result, early_stops=self._early_stops))
             self._count_job_result(result)
         self._priority_jobs = [job for job in self._priority_jobs if job.key not in finished_keys]
         self._results.apply_marks(self._marks)

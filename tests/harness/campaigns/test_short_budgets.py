@@ -132,11 +132,12 @@ def test_combination_with_enough_violations_is_named_after_others_spent_the_budg
     assert re.fullmatch("further runs of .*pause.*: violations reached enough = 1", line)
 
 
-def resume_after_last_run(folder, runner, campaign):
+def resume_after_last_run(folder, runner, *campaigns):
     die = patch("splitbrain.harness.campaigns.campaign.shrink_new_failures", side_effect=SystemExit)
-    with die, pytest.raises(SystemExit):
-        run_fake_campaign(folder, runner, campaign)
-    return run_fake_campaign(folder, FakeRunner(), campaign)
+    for campaign in campaigns:
+        with die, pytest.raises(SystemExit):
+            run_fake_campaign(folder, runner, campaign)
+    return run_fake_campaign(folder, FakeRunner(), campaigns[-1])
 
 
 def test_resumed_campaign_remembers_what_was_cut_short(tmp_path):
@@ -144,6 +145,13 @@ def test_resumed_campaign_remembers_what_was_cut_short(tmp_path):
     runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
     (line,) = resume_after_last_run(tmp_path, runner, campaign).not_run
     assert line.endswith("enough = 1")
+
+
+@pytest.mark.parametrize("later_limit, runs, stops", [(1, 1, 1), (0, 4, 0)])
+def test_resumed_campaign_names_its_stop_unless_the_limit_was_removed(tmp_path, later_limit, runs, stops):
+    campaigns = [Campaign("x", (Matrix(seeds="fresh"),), runs=4, stop_after=limit) for limit in (1, later_limit)]
+    report = resume_after_last_run(tmp_path, FakeRunner(lambda _: STALE_FOLLOWER_READ), *campaigns)
+    assert (report.results.run_count, len(report.not_run)) == (runs, stops)
 
 
 def test_limit_cuts_nothing_off_if_all_runs_have_started(tmp_path, monkeypatch):
