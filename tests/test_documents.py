@@ -131,6 +131,22 @@ def test_missing_program_excuses_only_a_store_that_is_not_installed() -> None:
     assert not is_store_missing("./splitbrain run --system splitbrain", output)
 
 
+@pytest.mark.parametrize(
+    "program, version, status",
+    [("docker-compose", "1.29.2", Status.NOT_INSTALLED), ("docker", "2.29.7", Status.AS_DOCUMENTED)],
+)
+def test_page_needs_compose_2_under_either_name(tmp_path, monkeypatch, program, version, status):
+    monkeypatch.setattr("tests.support.document_runner._copy_repository", Path.mkdir)
+    (tmp_path / "bash").symlink_to("/bin/bash")
+    (tmp_path / program).write_text(f"#!/bin/sh\necho docker-compose version {version}, build x\n")
+    (tmp_path / program).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("tests.support.document_runner.add_sbin_to_path", lambda: None)
+    runner = PageRunner(tmp_path)
+    runner.follow_page("```sh\necho notes.py\n```\n", lambda _: True)
+    assert [result.status for result in runner.results] == [status]
+
+
 @functools.cache
 def build_parser(command_name: str):
     return get_command(build_app([command_name]))

@@ -18,6 +18,8 @@ import msgspec
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
 from splitbrain.harness.adapters.preparation.sbin_path import add_sbin_to_path
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.compose.docker_compose_cli import find_compose_command
 from splitbrain.harness.outcome import Check
 from tests.support.document_steps import Command, ExpectedOutput, FileEdit, NewFile, parse_steps
 from tests.support.source_tree import ROOT, repository_files
@@ -37,8 +39,6 @@ REQUIRED_PROGRAM_BY_ARGUMENT = {
     "turso_failed_sync.py": "strace",
     "ovsdb_twice.sh": "ovsdb-tool",
     "examples/compose/main.go": "go",
-    "system notes": "docker-compose",
-    "notes.py": "docker-compose",
 }
 """A command with one of these arguments is skipped if the program is missing. Its exit status would not show that."""
 CAMPAIGN_BUDGET = "45s"
@@ -48,6 +48,7 @@ MAX_TRIES = 3
 SERVER_COMMAND = re.compile(r"\./splitbrain (node|play|serve|worker) ?(?!.*--help)")
 SERVER_READY = re.compile(r"Ctrl-C|Scheduler at|Registered to")
 FOLLOW_UP_COMMAND = re.compile(r"latest-violation|splitbrain (triage|replay)|/pytest ")
+COMPOSE_COMMAND = re.compile(r"system notes|notes\.py")
 TEST_COMMAND = re.compile(r"\./splitbrain selftest|-m tests\.guests")
 
 
@@ -249,6 +250,11 @@ def _copy_repository(clone: Path) -> None:
 
 def _lacks_required_program(command: str) -> bool:
     add_sbin_to_path()
+    if COMPOSE_COMMAND.search(command):
+        try:
+            find_compose_command()
+        except ClusterError:
+            return True
     programs = [program for argument, program in REQUIRED_PROGRAM_BY_ARGUMENT.items() if argument in command]
     return not all(shutil.which(program) for program in programs)
 
