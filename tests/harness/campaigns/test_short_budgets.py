@@ -140,8 +140,10 @@ def resume_after_last_run(folder, runner, *campaigns):
     return run_fake_campaign(folder, FakeRunner(), campaigns[-1])
 
 
-def test_resumed_campaign_remembers_what_was_cut_short(tmp_path):
-    campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), runs=6)
+@pytest.mark.parametrize("budget", [{"runs": 6}, {"time": "90s"}])
+def test_resumed_campaign_remembers_what_was_cut_short(tmp_path, monkeypatch, budget):
+    monkeypatch.setattr(JobDispatcher, "_elapsed_seconds", property(lambda self: 15 * self._results.run_count))
+    campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), **budget)
     runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
     (line,) = resume_after_last_run(tmp_path, runner, campaign).not_run
     assert line.endswith("enough = 1")
