@@ -22,9 +22,13 @@ from tests.support.harness.fake_campaign import (
 
 
 @pytest.fixture
-def run_night(tmp_path, monkeypatch):
-    """Each run takes 15 seconds. Two regressions want ten runs each."""
+def runs_take_15_seconds(monkeypatch):
     monkeypatch.setattr(JobDispatcher, "_elapsed_seconds", property(lambda self: 15 * self._results.run_count))
+
+
+@pytest.fixture
+def run_night(tmp_path, runs_take_15_seconds):
+    """Two regressions want ten runs each."""
     (tmp_path / "kept.toml").write_text('name = "kept"\n[[matrix]]\nseeds = "1..10"\nfaults = ["kill", "pause"]')
 
     def run(least, seeds="fresh", **budget):
@@ -141,8 +145,7 @@ def resume_after_last_run(folder, runner, *campaigns):
 
 
 @pytest.mark.parametrize("budget", [{"runs": 6}, {"time": "90s"}])
-def test_resumed_campaign_remembers_what_was_cut_short(tmp_path, monkeypatch, budget):
-    monkeypatch.setattr(JobDispatcher, "_elapsed_seconds", property(lambda self: 15 * self._results.run_count))
+def test_resumed_campaign_remembers_what_was_cut_short(tmp_path, runs_take_15_seconds, budget):
     campaign = Campaign("x", (Matrix(seeds="fresh", faults=("kill", "pause"), enough=1),), **budget)
     runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
     (line,) = resume_after_last_run(tmp_path, runner, campaign).not_run
