@@ -45,6 +45,8 @@ CHECKS_WITH_MULTILINE_EVIDENCE = frozenset(
 )
 NODE_FAILURE_CHECKS = frozenset({Check.INVARIANT, Check.ASSERTION, Check.EXIT})
 """The checks that detect the failure of a node itself, such as a failed assertion. Such a failure ends the run."""
+STORE_CHECKS = frozenset({Check.EXIT, Check.ASSERTION, Check.LOG, Check.LIVENESS, Check.REPLICAS})
+"""The checks of what the nodes did. Their findings have a signature even if they prove no violation."""
 
 
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -95,6 +97,16 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
         That is true for all violations except the notes (`Check.CONTROL`) that earlier releases stored as violations.
         """
         return self.is_violation and self.check != Check.CONTROL
+
+    @property
+    def is_unexplained(self) -> bool:
+        """Returns whether this finding proves nothing, but the store may be the reason for it."""
+        return self.outcome in {Outcome.INCONCLUSIVE, Outcome.INFRASTRUCTURE} and self.check in STORE_CHECKS
+
+    @property
+    def is_failure(self) -> bool:
+        """Returns whether this finding has a signature, so that it is new, known or risen in a campaign."""
+        return self.is_store_failure or self.is_unexplained
 
     @property
     def is_broken_user_invariant(self) -> bool:
