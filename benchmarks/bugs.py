@@ -119,7 +119,7 @@ def search_seeds(bug: str, number: int, seconds: float, strategy: str) -> Search
     for seed in count(first):
         scenario = generate_scenario(chaos_plan_for_bug(bug, seed, strategy))
         run = simulate(scenario)
-        simulated += run.log.simulated_ns / SECOND
+        simulated += run.log.times.simulated_ns / SECOND
         spent = time.process_time() - started
         if run.failure is not None:
             return SearchResult(

@@ -82,12 +82,12 @@ def measure_round(number: int) -> SimulatorRound:
     )
     return SimulatorRound(
         empty_events=empty_event_rate,
-        simulated_seconds=run.log.simulated_ns / SECOND / checked_seconds,
+        simulated_seconds=run.log.times.simulated_ns / SECOND / checked_seconds,
         steady_events=run.event_count / checked_seconds,
         storm_runs=STORM_RUNS / storm_seconds,
         storm_events=sum(item.event_count for item in storms) / storm_seconds,
         invariant_cpu_share=1 - unchecked_seconds / checked_seconds,
-        operations=len(run.log.completions),
+        operations=len(run.log.operations.completions),
         events=run.event_count,
     )
 

@@ -224,7 +224,7 @@ def test_only_the_run_log_changes_the_schedule() -> None:
         for node in module.nodes
         if isinstance(node, ast.Attribute) and node.attr == "schedule" and isinstance(node.ctx, ast.Store)
     }
-    assert writers == {"harness/analysis/run_log.py"}
+    assert writers == {"harness/record/run_log.py"}
 
 
 def test_there_are_no_import_cycles() -> None:

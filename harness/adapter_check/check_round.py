@@ -17,8 +17,8 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
 from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
 from splitbrain.harness.adapters.clients.adapter_bugs import IGNORED_HTTP_ERROR
-from splitbrain.harness.analysis.client_errors import CAS_REJECTIONS
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.record.client_errors import CAS_REJECTIONS
 from splitbrain.harness.util.errors import HostError
 from splitbrain.workloads.catalog import WORKLOADS
 

@@ -29,13 +29,8 @@ from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
-from splitbrain.harness.analysis.corrupted_nodes import (
-    find_corrupted_nodes,
-    list_damage_that_nodes_ran_with,
-    make_note_about_file_damage,
-)
+from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
-from splitbrain.harness.analysis.excused_crashes import ExcusedCrash, merge_excused_crashes
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.liveness import check_down_members, check_liveness
 from splitbrain.harness.analysis.logged_errors import find_logged_errors
@@ -61,13 +56,8 @@ from splitbrain.harness.analysis.resource_growth import (
     should_check_resource_growth,
 )
 from splitbrain.harness.analysis.run_facts import collect_run_facts
-from splitbrain.harness.analysis.run_log import (
-    RunLog,
-    describe_fault_with_actual_target,
-    is_membership_restored,
-    list_started_faults,
-)
 from splitbrain.harness.diagnosis.damage import name_damage
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash, merge_excused_crashes
 from splitbrain.harness.diagnosis.findings import (
     FailedCheck,
     Finding,
@@ -82,6 +72,13 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.fault_history import (
+    describe_fault_with_actual_target,
+    is_membership_restored,
+    list_started_faults,
+)
+from splitbrain.harness.record.file_damage import find_corrupted_nodes, list_damage_that_nodes_ran_with
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -120,15 +117,15 @@ class RunAnalysis(msgspec.Struct):
 def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: None) -> RunAnalysis:
     """Runs all checks on a run's log. If the user presses Ctrl-C, unchecked histories get the verdict "unknown"."""
     # The checks append findings to the log. Give them a copy, so that analyzing a log twice gives the same result.
-    log = msgspec.structs.replace(log, findings=list(log.findings))
+    log = msgspec.structs.replace(log, findings=list(log.findings), ending=msgspec.structs.replace(log.ending))
     extra_checks = get_store_specific_checks(log.plan.system).extra_checks
     verdicts = _check_histories(log, print_message)
-    if log.stopped_at_violation and all(verdict.verdict == "valid" for verdict in verdicts.values()):
+    if log.ending.stopped_at_violation and all(verdict.verdict == "valid" for verdict in verdicts.values()):
         log.add_infrastructure_error(
             "the live check stopped the run, but the check of the whole history found no violation"
         )
 
-    raft = check_raft_events(log.node_events)
+    raft = check_raft_events(log.nodes.events)
     log.findings += raft.findings
     disks: DiskComparison | None = None
     raft_logs: RaftLogs = []
@@ -144,7 +141,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     criteria = evaluate_pass_criteria(log)
     resources = None
     if should_check_resource_growth(log.plan):
-        resources = check_resource_growth(log.resource_samples, log.plan)
+        resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
     findings = _collect_findings(log, raft, criteria, verdicts)
     if not any(finding.is_violation for finding in findings) and (unmet := evaluate_durability_criteria(log)):
@@ -154,7 +151,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
     failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
-    excused = _list_excused_crashes([*log.excused_crashes, *logs.excused], findings)
+    excused = _list_excused_crashes([*log.nodes.excused_crashes, *logs.excused], findings)
     symptoms: list[Finding] = []
     if outcome == Outcome.VIOLATION:
         facts = collect_run_facts(log, findings)
@@ -207,7 +204,7 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
         try:
             verdicts[name] = check_workload_history(name, events, log.plan.promises, check_within_budget)
         except KeyboardInterrupt as interrupt:
-            log.interrupted = True
+            log.ending.interrupted = True
             if isinstance(interrupt, Interrupted):
                 verdicts[name] = interrupt.verdict
             break
@@ -229,16 +226,16 @@ def _checker_budget_per_workload(log: RunLog) -> Budget:
     """
     if log.capabilities.is_deterministic:
         return STEP_BUDGET
-    total_seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.extended_ns) / SECOND)
+    total_seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.times.extended_ns) / SECOND)
     return Budget(seconds=total_seconds / len(log.plan.workloads))
 
 
 def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | None, RaftLogs]:
     """Compares the Raft logs on the nodes' disks. Skips this if the run has already violated an invariant."""
-    if log.node_data_dir is None or log.findings_of_checks(Check.INVARIANT):
+    if log.nodes.data_dir is None or log.findings_of_checks(Check.INVARIANT):
         return None, []
     committed = raft.committed if is_membership_restored(log) else NOTHING_COMMITTED
-    return compare_raft_logs_on_disk(log.node_data_dir, committed, sorted(find_corrupted_nodes(log)))
+    return compare_raft_logs_on_disk(log.nodes.data_dir, committed, sorted(find_corrupted_nodes(log)))
 
 
 def _collect_findings(
@@ -263,7 +260,7 @@ def _collect_findings(
     findings += _failed_heal_findings(log)
     # Blame the store for not recovering only if nothing else can explain it: neither an infrastructure error, nor the
     # user interrupting the run.
-    if not infrastructure_errors and not log.interrupted:
+    if not infrastructure_errors and not log.ending.interrupted:
         findings += liveness_failures
     exited_nodes = {finding.node for finding in exits}
     findings += check_liveness(log, exited_nodes)
@@ -275,14 +272,14 @@ def _collect_findings(
     was_cut_short = (
         log.findings_of_checks(Check.INVARIANT, Check.PASS_CRITERION)
         or liveness_failures
-        or (has_violation and not log.completed)
-        or (infrastructure_errors and not log.completed)
+        or (has_violation and not log.ending.completed)
+        or (infrastructure_errors and not log.ending.completed)
     )
     if not was_cut_short:
         findings += _unmet_criteria_findings(criteria, with_advice=not findings)
     if not findings:
         return [_pass_finding(log)]
-    if log.was_disk_full and log.capabilities.keeps_node_data:
+    if log.machine.was_disk_full and log.capabilities.keeps_node_data:
         findings = list(map(_blame_full_disk, findings))
     return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
 
@@ -315,11 +312,11 @@ def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list
 
 
 def _early_end_findings(log: RunLog, *, has_violation: bool) -> list[Finding]:
-    if log.interrupted:
+    if log.ending.interrupted:
         return [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
-    if log.stopped_at_violation:
+    if log.ending.stopped_at_violation:
         return [Finding(Outcome.INCONCLUSIVE, Check.STOPPED)]
-    if not log.completed and not has_violation and not log.findings_of_checks(Check.PASS_CRITERION):
+    if not log.ending.completed and not has_violation and not log.findings_of_checks(Check.PASS_CRITERION):
         return [Finding(Outcome.INCONCLUSIVE, Check.ENDED)]
     return []
 
@@ -331,7 +328,7 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
     """
     reasons = {
         step.fault: str(step.evidence.get("reason", ""))
-        for step in log.fault_steps
+        for step in log.faults.steps
         if step.phase == FaultPhase.HEAL_FAILED
     }
     findings = []
@@ -388,7 +385,7 @@ def _add_notes(log: RunLog, findings: list[Finding]) -> list[Finding]:
 def _has_lost_unsynced_names(log: RunLog) -> bool:
     """Returns whether a simulated power cut has undone a file creation, rename or removal that was not synced."""
     strict_cuts = {fault.id for fault in log.schedule if fault.kind == UNSYNCED_NAMES}
-    steps = [step for step in log.fault_steps if step.fault in strict_cuts and step.phase == FaultPhase.TOOK_EFFECT]
+    steps = [step for step in log.faults.steps if step.fault in strict_cuts and step.phase == FaultPhase.TOOK_EFFECT]
     return any(lost.reverted_name_count for step in steps for lost in PowerCutEvidence.from_step(step).lost.values())
 
 
@@ -405,7 +402,7 @@ def _summarize_faults_of_passed_run(log: RunLog) -> str:
     if not log.schedule:
         return "the run had no faults"
     faults = "every fault" if len(list_started_faults(log)) == len(log.schedule) else "every fault that started"
-    if log.baseline_end_ns:
+    if log.times.baseline_end_ns:
         return f"{faults} took effect and recovered"
     # Do not claim that every fault took effect, because a run with `--faults chaos` can pass even if some did not.
     return f"{faults} recovered"

@@ -13,7 +13,6 @@ from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.outages import describe_outages
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
-from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
@@ -24,6 +23,8 @@ from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.faults.storage.write_faults import is_write_fault, names_write_fault
 from splitbrain.harness.holds.places import is_other_language
+from splitbrain.harness.record.fault_history import list_started_faults
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
@@ -45,7 +46,7 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
 
 
 def _describe_clock_steps(log: RunLog) -> Iterator[str]:
-    if steps := log.clock_steps:
+    if steps := log.machine.clock_steps:
         first = f"{steps[0].size_ns / SECOND:+.2f} s at {steps[0].at_ns / SECOND:.1f} s"
         more = f", and {format_count(len(steps) - 1, 'more time')}" if len(steps) > 1 else ""
         yield f"the host's clock stepped by {first}{more}; that counts as a clock fault"
@@ -70,7 +71,9 @@ def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
 def _describe_unread_roles(log: RunLog) -> Iterator[str]:
     if not log.plan.roles:
         return
-    responders = {log.responders.get(event["op"], event["node"]) for event in log.history if event["type"] == "ok"}
+    responders = {
+        log.operations.responders.get(event["op"], event["node"]) for event in log.history if event["type"] == "ok"
+    }
     has_unknown_responders = "" in responders
     for role in log.plan.roles:
         may_have_responded = responders.intersection(role.nodes) or (role.serves_clients and has_unknown_responders)
@@ -79,18 +82,20 @@ def _describe_unread_roles(log: RunLog) -> Iterator[str]:
 
 
 def _describe_unread_replicas(log: RunLog) -> Iterator[str]:
-    nodes = [node for node in log.plan.topology.client_nodes if node not in log.compared_replicas]
+    nodes = [node for node in log.plan.topology.client_nodes if node not in log.final.compared_replicas]
     if ExtraCheck.RAFT_DISKS in get_store_specific_checks(log.plan.system).extra_checks:
-        nodes = [node for node in nodes if node in log.refused_starts]
-    if log.final_readers and (description := describe_unread_nodes(log, nodes)):
+        nodes = [node for node in nodes if node in log.nodes.refused_starts]
+    if log.final.readers and (description := describe_unread_nodes(log, nodes)):
         yield f"not tested: what each node holds at the end, since {description}"
 
 
 def _describe_failing_operations(log: RunLog) -> Iterator[str]:
-    heals = (step for step in log.fault_steps if step.phase == FaultPhase.HEALED)
+    heals = (step for step in log.faults.steps if step.phase == FaultPhase.HEALED)
     heal_ns = max((step.at for step in heals if not is_final_restart(log.fault_by_id(step.fault))), default=0)
-    failures = Counter((op.workload, op.f) for op in log.failed if op.at_ns > heal_ns)
-    succeeded = {(workload, f) for at_ns, workload, f, type_ in log.completions if type_ == "ok" and at_ns > heal_ns}
+    failures = Counter((op.workload, op.f) for op in log.operations.failed if op.at_ns > heal_ns)
+    succeeded = {
+        (workload, f) for at_ns, workload, f, type_ in log.operations.completions if type_ == "ok" and at_ns > heal_ns
+    }
     for (workload, f), count in failures.items():
         if count >= MIN_FAILED_UPDATES and (workload, f) not in succeeded:
             yield f"{workload}: no {f} succeeded after the last fault, and {count} failed"
@@ -98,12 +103,12 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     types_by_reason: dict[str, list[str]] = {}
-    for name, reason in log.unsupported_fault_types.items():
+    for name, reason in log.faults.unsupported_types.items():
         if not is_other_language(reason):
             types_by_reason.setdefault(reason, []).append(name)
     for reason, types in types_by_reason.items():
         yield f"not tested: {join_with_and(types)} faults, which do not work here: {reason}"
-    if (refusal := log.disks.refused_access) and not any(refusal in reason for reason in types_by_reason):
+    if (refusal := log.faults.disks.refused_access) and not any(refusal in reason for reason in types_by_reason):
         yield f"not tested: some crash points, since {refusal}"
     if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
         yield f"not tested, to get past earlier failures: {avoided.describe()}"
@@ -121,7 +126,7 @@ def _describe_missing_faults(log: RunLog) -> Iterator[str]:
 def _describe_unfinished_moves(log: RunLog) -> Iterator[str]:
     if CHAOS in log.plan.faults:
         return  # The coverage does not count them as tried.
-    ends = [step for step in log.fault_steps if "completed" in step.evidence]
+    ends = [step for step in log.faults.steps if "completed" in step.evidence]
     finished = {log.fault_by_id(step.fault).kind for step in ends if step.evidence["completed"]}
     for move in sorted({log.fault_by_id(step.fault).kind for step in ends} - finished):
         yield f"not tested: the state that compound:{move} aims at, which it never reached"

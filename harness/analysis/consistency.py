@@ -34,12 +34,14 @@ from splitbrain.checker.models.invariants.bank import Bank
 from splitbrain.checker.models.invariants.base import InvariantModel
 from splitbrain.checker.ordered.model import Ordered
 from splitbrain.checker.sessions.past_states import SEARCH_BUDGET
-from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, READ_AFTER_WRITE, SESSIONS
+from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, LINEARIZABLE, READ_AFTER_WRITE, SESSIONS
 from splitbrain.harness.adapters.declarations.consistency_levels import (
+    EVENTUAL,
     MODELS_WITHOUT_READS,
+    SESSION_CONSISTENCY_LEVELS,
     TOTALLY_AVAILABLE_PREFIX,
     TRANSACTION_MODELS,
-    choose_consistency_model_to_check,
+    get_required_consistency_model,
 )
 from splitbrain.harness.analysis.counterexamples import verify_at_consistency_model
 from splitbrain.harness.analysis.final_state import LATE_UPDATE, check_final_state, find_incomplete_final_read
@@ -53,13 +55,8 @@ from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_cas_on_missing_key, is_read
 from splitbrain.workloads.invariant_checker import check_invariants
 
-LINEARIZABLE = "linearizable"
-EVENTUAL = "eventually consistent"
 LEVELS_WITH_FRESH_READS = frozenset({LINEARIZABLE, READ_AFTER_WRITE})
 LEVELS_WITH_LINEARIZABLE_UPDATES = frozenset({"sequential", "stale reads"})
-SESSION_CONSISTENCY_LEVELS = frozenset(
-    {"sequential", "sessions", "strong-session-serializable", "strong-session-snapshot-isolation"}
-)
 RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.REFUSED})
 """Stale reads cannot explain these anomalies, so no consistency model allows them."""
 
@@ -76,14 +73,6 @@ Events = list[dict[str, Any]]
 def check_history_with_step_budget(history: History, model: Model) -> Verdict:
     """Checks a history within a fixed number of search steps, so that the verdict is the same on every machine."""
     return check(history, model, STEP_BUDGET, require_success=False)
-
-
-def get_required_consistency_model(workload: str, store_consistency: str) -> str:
-    """Returns the consistency model that a workload's history must satisfy on a store with `store_consistency`."""
-    definition = WORKLOADS[workload]
-    if definition.eventual:
-        return EVENTUAL
-    return definition.promise or choose_consistency_model_to_check(store_consistency, definition)
 
 
 def list_model_guarantees() -> set[str]:

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.analysis.unreached_writes import describe_unreached_writes
 from splitbrain.harness.cluster import UnsupportedFault
@@ -25,6 +24,7 @@ from splitbrain.harness.faults.storage.power import POWER, PREPARATION_NS
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
 MAX_NAMED_PATHS = 3
@@ -57,7 +57,7 @@ def list_faults_ruled_out_by_io_uring(log: RunLog, fault_types: Iterable[str]) -
     return [
         UnsupportedFault(name, NEEDS_IO_URING)
         for name in fault_types
-        if log.disks.needs_io_uring and (real := FAULT_TYPES[name].real) and real.needs_sync_tracking
+        if log.faults.disks.needs_io_uring and (real := FAULT_TYPES[name].real) and real.needs_sync_tracking
     ]
 
 
@@ -85,15 +85,15 @@ def describe_untested_durability(log: RunLog) -> Iterator[str]:
             yield f"not tested: the durability of {paths}, which the store syncs outside its data folder or volumes"
         if paths := _format_mixed_paths(cuts):
             yield f"some power cuts kept all writes to {paths}, which the store opens both with and without O_DSYNC"
-    if log.disks.needs_io_uring:
+    if log.faults.disks.needs_io_uring:
         yield f"not tested: durability, since {NEEDS_IO_URING}"
-    elif log.disks.io_uring_nodes and log.plan.system != Plan().system:  # The built-in store syncs without it.
+    elif log.faults.disks.io_uring_nodes and log.plan.system != Plan().system:  # The built-in store syncs without it.
         yield f"not tested: the use of io_uring; {_describe_io_uring_refusal(log)}"
 
 
 def _describe_unpromised_survival(log: RunLog) -> Iterator[str]:
     cuts = _list_cuts_of_durable_nodes(log)
-    if log.survives_power_cuts or not cuts:
+    if log.expected.survives_power_cuts or not cuts:
         return
     yield "no loss was excused: despite survives_power_cuts = False, a lost update would have been a violation"
     if not any(losses.damaged_file_count or losses.reverted_name_count for _, losses in cuts):
@@ -112,10 +112,10 @@ def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding]) -> l
         headline = "a power cut was harsher than ext4 usually is, as POSIX allows; that may have caused the violation"
         notes.append("\n".join([headline, *lines]))
     # Many runtimes ask for io_uring and do without it, so a refusal alone does not explain an exit.
-    exits = [(node, end) for node, ends in log.exits.items() for end in ends if end.excuse is None]
-    exits += log.failed_starts.items()
+    exits = [(node, end) for node, ends in log.nodes.exits.items() for end in ends if end.excuse is None]
+    exits += log.nodes.failed_starts.items()
     if any(
-        node in log.disks.io_uring_nodes and IO_URING_ERROR.search(str(mask_exit_details(end.fields)))
+        node in log.faults.disks.io_uring_nodes and IO_URING_ERROR.search(str(mask_exit_details(end.fields)))
         for node, end in exits
     ):
         notes.append(f"{_describe_io_uring_refusal(log)}; that may have caused the exit")
@@ -133,12 +133,13 @@ def _iter_harsh_losses(log: RunLog, violation: Finding) -> Iterator[tuple[str, E
 
 
 def _describe_io_uring_refusal(log: RunLog) -> str:
-    return f"Splitbrain refused io_uring to {join_with_and(log.disks.io_uring_nodes)}, as in every run with disk faults"
+    nodes = join_with_and(log.faults.disks.io_uring_nodes)
+    return f"Splitbrain refused io_uring to {nodes}, as in every run with disk faults"
 
 
 def _list_cuts_of_durable_nodes(log: RunLog) -> list[tuple[str, PowerCutLosses]]:
     topology = log.plan.topology
-    return [(node, losses) for node, losses in log.disks.power_cuts if topology.role_of(node).durable]
+    return [(node, losses) for node, losses in log.faults.disks.power_cuts if topology.role_of(node).durable]
 
 
 def _find_tested_nodes(log: RunLog) -> set[str]:
@@ -162,7 +163,7 @@ def _find_tested_nodes(log: RunLog) -> set[str]:
 def _list_best_evidence(log: RunLog, node: str) -> list[PowerCutLosses]:
     """Prefers a node's losses in `power` faults. The cuts of other faults may see only the syncs of its start."""
     of_power_faults = [lost[node] for lost in _list_losses_of_power_faults(log) if node in lost]
-    return of_power_faults or [losses for cut_node, losses in log.disks.power_cuts if cut_node == node]
+    return of_power_faults or [losses for cut_node, losses in log.faults.disks.power_cuts if cut_node == node]
 
 
 def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]:
@@ -175,12 +176,12 @@ def _list_losses_of_power_faults(log: RunLog) -> list[dict[str, PowerCutLosses]]
 
 def _iter_power_faults(log: RunLog) -> Iterator[tuple[dict[str, PowerCutLosses], set[str]]]:
     """Yields the losses of each `power` fault, and the nodes that had just restarted and were not syncing yet."""
-    if not log.disks.power_cuts:  # The simulator records other evidence.
+    if not log.faults.disks.power_cuts:  # The simulator records other evidence.
         return
     roles = NodeRoles(log)
     fault_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].cuts_power}
-    kill_times_ns = {step.fault: step.at for step in log.fault_steps if step.phase == FaultPhase.INSTALLED}
-    for step in log.fault_steps:
+    kill_times_ns = {step.fault: step.at for step in log.faults.steps if step.phase == FaultPhase.INSTALLED}
+    for step in log.faults.steps:
         if step.fault in fault_ids and (lost := PowerCutEvidence.from_step(step).lost):
             idle = [node for node, losses in lost.items() if not losses.has_recent_syncs and not losses.outside_paths]
             start_ns = kill_times_ns.get(step.fault, step.at) - PREPARATION_NS

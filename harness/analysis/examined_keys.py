@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.checker import Verdict
 from splitbrain.checker.fate.record import Anomaly, Fate
-from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.workloads.generator import Op
 
 
@@ -42,7 +42,7 @@ def _summarize_key(log: RunLog, workload: str, fate: Fate) -> ExaminedKey:
                 final_ops.add(event.get("op"))
         elif event.get("op") in final_ops:
             errors.update({attempt["node"]: attempt["error"] for attempt in event.get("attempts", ())})
-            node = log.responders.get(event.get("op", ""), event.get("node"))
+            node = log.operations.responders.get(event.get("op", ""), event.get("node"))
             if event["type"] == "ok" and node in nodes:
                 nodes[node] = Observation.OBSERVED
     for last in fate.last_responses:

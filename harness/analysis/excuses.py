@@ -11,17 +11,17 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNCHANGED
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, makes_leader_sick
-from splitbrain.harness.faults.compound.records import CompoundParameters
+from splitbrain.harness.faults.compound.catalog import makes_leader_sick
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
+from splitbrain.harness.record.fault_history import find_removed_nodes, is_clock_fault
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import SECOND
 
 # For how long a fault still counts after its end. For example, resetting a clock is another jump.
@@ -101,17 +101,19 @@ def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:
     words = error_signature(crash.message)
     may_be_about_time = crash.kind is CrashKind.DELIBERATE_EXIT or WORD_ABOUT_TIME.search(words)
     since_ns = crash.at_ns - round(EXCUSE_GRACE_NS * log.time_scale)
-    refused_removals = {step.fault for step in log.fault_steps if step.evidence.get(MEMBERS_UNCHANGED)}
+    refused_removals = {step.fault for step in log.faults.steps if step.evidence.get(MEMBERS_UNCHANGED)}
     for fault in log.schedule:
         if fault.id in refused_removals:
             continue
-        steps = [step for step in log.fault_steps if step.fault == fault.id and step.at <= crash.at_ns]
+        steps = [step for step in log.faults.steps if step.fault == fault.id and step.at <= crash.at_ns]
         is_in_force = _is_in_force(steps, since_ns)
         if crash.node in find_removed_nodes(steps) or (is_in_force and _has_removed(fault, steps, crash.node)):
             return f"it was being removed from the cluster ({fault.id})"
         if is_in_force and may_be_about_time and is_clock_fault(fault):
             return f"a clock was wrong ({fault.id})"
-    if may_be_about_time and any(step.after_ns <= crash.at_ns and step.at_ns > since_ns for step in log.clock_steps):
+    if may_be_about_time and any(
+        step.after_ns <= crash.at_ns and step.at_ns > since_ns for step in log.machine.clock_steps
+    ):
         return "the host's clock had stepped"
     return None
 
@@ -122,21 +124,6 @@ def _is_in_force(steps: Sequence[FaultProgress], since_ns: int) -> bool:
     return bool(steps)
 
 
-def is_clock_fault(fault: Fault) -> bool:
-    is_compound = fault.family == COMPOUND.name and fault.kind in COMPOUND_FAULTS
-    if is_compound and COMPOUND_FAULTS[fault.kind].wants_stopped_clocks:
-        return CompoundParameters.from_fault(fault).may_stop_clocks
-    names = COMPOUND_FAULTS[fault.kind].fault_types if is_compound else (fault.family,)
-    return any(FAULT_TYPES[name].skews_clocks for name in names)
-
-
 def _has_removed(fault: Fault, steps: Sequence[FaultProgress], node: str) -> bool:
     fields = (LEAVING, "nodes") if FAULT_TYPES[fault.family].changes_membership else (LEAVING,)
     return any(node in step.resolved.get(field, ()) for step in steps for field in fields)
-
-
-def find_removed_nodes(steps: Sequence[FaultProgress]) -> set[str]:
-    """Returns the nodes that a fault has begun to remove, and that have not been seen as voters since."""
-    leaving = {step.fault: step.resolved[LEAVING] for step in steps if LEAVING in step.resolved}
-    restored = {step.fault for step in steps if step.phase == FaultPhase.HEAL_CONFIRMED}
-    return {node for fault, nodes in leaving.items() if fault not in restored for node in nodes}

@@ -10,9 +10,7 @@ from __future__ import annotations
 import re
 from itertools import takewhile
 
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.excuses import EXCUSES_WITHOUT_FAULT
-from splitbrain.harness.analysis.run_log import NodeExit, RunLog
 from splitbrain.harness.cluster import FINAL_PHASES
 from splitbrain.harness.diagnosis.failure import Failure, Match, has_message, match_failure
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -20,6 +18,9 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.nodes.crash_kinds import get_last_line
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.error_lines import NETWORK_ERROR
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import NodeExit
 
 # More than `CRASH_LOOP_EXITS`, which end the load: a node that only requests bring down can then still be read.
 MAX_FAILED_STARTS = 5
@@ -35,7 +36,7 @@ FOLDERS = re.compile(r"/\S*/")
 
 def list_failed_starts(log: RunLog, node: str) -> list[NodeExit]:
     """Returns the node's latest failed starts in a row that have one cause, and that no fault explains."""
-    exits = log.exits.get(node, [])
+    exits = log.nodes.exits.get(node, [])
 
     def is_repeat(node_exit: NodeExit) -> bool:
         is_unexplained = node_exit.excuse is None or node_exit.excuse in EXCUSES_WITHOUT_FAULT
@@ -50,7 +51,7 @@ def is_start_hopeless(log: RunLog, node: str) -> bool:
     if len(starts) < MAX_FAILED_STARTS or node in find_corrupted_nodes(log):
         return False
     last = starts[-1]
-    if any(other.excuse is None and other.name == last.name for other in log.exits[node]):
+    if any(other.excuse is None and other.name == last.name for other in log.nodes.exits[node]):
         return True  # It is a violation already.
     if _is_disturbed(log, node, since_ns=starts[-2].at_ns):
         return False
@@ -61,7 +62,7 @@ def is_start_hopeless(log: RunLog, node: str) -> bool:
 
 def may_be_waiting(log: RunLog, node: str) -> bool:
     """Returns whether the node's last exit has never been a violation, or names an obstacle that may pass this time."""
-    fields = log.exits[node][-1].fields
+    fields = log.nodes.exits[node][-1].fields
     words = read_crash(fields).message or get_last_line(fields)
     return not _is_expected(log, node) or bool(PASSING_OBSTACLE.search(FOLDERS.sub("", words)))
 
@@ -71,7 +72,7 @@ def _is_expected(log: RunLog, node: str) -> bool:
     seen = next(
         (
             Failure(crash.signature, former_signatures=crash.former_signatures)
-            for crash in reversed(log.excused_crashes)
+            for crash in reversed(log.nodes.excused_crashes)
             if crash.node == node
         ),
         None,
@@ -79,7 +80,7 @@ def _is_expected(log: RunLog, node: str) -> bool:
     return seen is not None and any(
         match_failure(expected, seen) is Match.SAME
         and (has_message(expected.signature) or match_failure(seen, expected) is Match.SAME)
-        for expected in map(Failure, log.expected_signatures)
+        for expected in map(Failure, log.expected.signatures)
     )
 
 

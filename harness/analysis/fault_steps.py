@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.faults.crashes.records import is_first_start_crash
 from splitbrain.harness.faults.recording.decoder import decode_steps
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
 from splitbrain.harness.faults.step import FaultStep
+from splitbrain.harness.record.run_log import RunLog
 
 
 def list_logged_steps(log: RunLog) -> list[FaultStep]:
@@ -16,7 +16,7 @@ def list_logged_steps(log: RunLog) -> list[FaultStep]:
         faults[fault.id] = RecordedFault(fault.id, fault.family, fault.kind, fault.kind)
         if is_first_start_crash(fault):  # If the cluster did not start after it, only the schedule has its point.
             faults[fault.id].resolved["parameters"] = fault.parameters
-    for progress in log.fault_steps:
+    for progress in log.faults.steps:
         if recorded := faults.get(progress.fault):
             recorded.resolved.update(progress.resolved)
             recorded.phases.append(FaultPhaseRecord(progress.phase, progress.at, progress.evidence))

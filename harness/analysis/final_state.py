@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Verdict
-from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.text import format_count, order_independent_repr
 from splitbrain.workloads.generator import is_read
 
 # The label of a verdict that is "unknown" because an update took effect during the reads at the end of the run.
@@ -211,15 +211,6 @@ def _pair_events(events: Iterable[Event]) -> Iterator[Operation]:
 
 def _is_read(invocation: Event) -> bool:
     return bool(invocation.get("readonly")) or is_read(invocation["f"], invocation["value"])
-
-
-def order_independent_repr(value: Any) -> str:
-    """Returns a repr with sorted elements, because nodes may return the same set or map in different orders."""
-    if isinstance(value, list):
-        return repr(sorted(value, key=repr))
-    if isinstance(value, dict):
-        return repr(sorted(value.items()))
-    return repr(value)
 
 
 def drop_reads_before_heal(events: Iterable[Event]) -> list[Event]:

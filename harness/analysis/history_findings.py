@@ -24,18 +24,19 @@ from splitbrain.checker.ordered.anomalies import IGNORED_CONDITIONS
 from splitbrain.checker.verdict import SUPPORTING
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE
+from splitbrain.harness.adapters.declarations.consistency_levels import (
+    SESSION_CONSISTENCY_LEVELS,
+    get_required_consistency_model,
+)
 from splitbrain.harness.analysis.consistency import (
     LEVELS_WITH_FRESH_READS,
     LEVELS_WITH_LINEARIZABLE_UPDATES,
-    SESSION_CONSISTENCY_LEVELS,
     Events,
     explain_other_invalid_keys,
-    get_required_consistency_model,
     make_workload_model,
 )
 from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, REMOVED_TWICE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding
@@ -49,6 +50,7 @@ from splitbrain.harness.diagnosis.node_roles import (
 )
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, mask_run_specific_values
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME
@@ -62,11 +64,11 @@ RULES_THAT_A_PREFIX_DECIDES = frozenset({rules.REPLACED_TWICE, rules.REFUSED_WRO
 
 def correct_responding_nodes(log: RunLog) -> Events:
     """Returns the history with the nodes that really responded, where a client library has rerouted requests."""
-    if not log.responders:
+    if not log.operations.responders:
         return log.history
     return [
-        {**event, "node": log.responders[event["op"]] or None}
-        if "node" in event and event["op"] in log.responders
+        {**event, "node": log.operations.responders[event["op"]] or None}
+        if "node" in event and event["op"] in log.operations.responders
         else event
         for event in log.history
     ]
@@ -76,8 +78,8 @@ def convert_verdict_to_findings(log: RunLog, workload: str, verdict: Verdict) ->
     """Converts the checker's verdict on one workload's history into findings. A valid history yields none."""
     if verdict.verdict == "unknown":
         evidence = verdict.reason
-        was_cut_short = log.interrupted or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-        if log.stopped_at_violation:
+        was_cut_short = log.ending.interrupted or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
+        if log.ending.stopped_at_violation:
             evidence += "; the run was stopped early"
         elif not was_cut_short and verdict.model != MODEL_NAME and verdict.way not in {WATCH_ALGORITHM, LATE_UPDATE}:
             evidence += f"; {ADVICE_LOWER_RATE} or a shorter --time"

@@ -15,11 +15,7 @@ from collections.abc import Collection, Iterator
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE
-from splitbrain.harness.analysis.client_errors import FailedOperation, list_most_frequent_errors
-from splitbrain.harness.analysis.corrupted_nodes import (
-    find_corrupted_nodes,
-    make_finding_for_corrupted_node,
-)
+from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
 from splitbrain.harness.analysis.recovery import (
@@ -28,13 +24,16 @@ from splitbrain.harness.analysis.recovery import (
     is_normal_rejection,
     list_proving_updates,
 )
-from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.client_errors import FailedOperation, list_most_frequent_errors
+from splitbrain.harness.record.fault_history import list_started_faults
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -47,9 +46,9 @@ MIN_FAILED_UPDATES = 10
 
 def check_liveness(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     """Returns the findings about the worst of these: missing reads, missing updates and slow recovery."""
-    if log.abandoned_nodes:  # The other nodes may need them, and have not had the whole recovery timeout.
+    if log.nodes.abandoned:  # The other nodes may need them, and have not had the whole recovery timeout.
         return []
-    if log.unread_keys or log.unresponsive_nodes:
+    if log.final.unread_keys or log.final.unresponsive_nodes:
         return _check_missing_reads(log, exited_nodes)
     if log.recovery.stuck_workloads:
         return _check_missing_updates(log, log.recovery.stuck_workloads)
@@ -66,10 +65,10 @@ def check_liveness(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
 
 def check_down_members(log: RunLog, exited_nodes: set[str]) -> Iterator[Finding]:
     """Prevents a pass if a member is down, although the final reads have succeeded."""
-    reported = exited_nodes | {node for _, node in log.unresponsive_nodes}
-    for node in sorted(set(log.down_nodes) - reported):
+    reported = exited_nodes | {node for _, node in log.final.unresponsive_nodes}
+    for node in sorted(set(log.nodes.down) - reported):
         lines = [f"{node} is still down at the end of the run"]
-        if crash_count := sum(crash.node == node for crash in log.excused_crashes):
+        if crash_count := sum(crash.node == node for crash in log.nodes.excused_crashes):
             lines.append(f"it has exited {format_count(crash_count, 'time')}; see its log in nodes/{node}/")
         if node in find_corrupted_nodes(log):
             yield make_finding_for_corrupted_node(node, lines)
@@ -83,7 +82,7 @@ def _check_missing_updates(log: RunLog, workloads: list[str]) -> list[Finding]:
     # A store may turn read-only to protect damaged files.
     if not _had_fair_chance_to_recover(log) or find_corrupted_nodes(log):
         return []
-    if log.plan.cluster == EXTERNAL_CLUSTER and not log.fault_steps:  # It may be full, or have other users.
+    if log.plan.cluster == EXTERNAL_CLUSTER and not log.faults.steps:  # It may be full, or have other users.
         return []
     counts = {name: _count_failed_final_updates(log, name) for name in workloads if name in log.recovery.last_update_ns}
     proved = {name: count for name, count in counts.items() if count >= MIN_FAILED_UPDATES}
@@ -99,7 +98,9 @@ def _check_missing_updates(log: RunLog, workloads: list[str]) -> list[Finding]:
 
 def _count_failed_final_updates(log: RunLog, name: str) -> int:
     kinds = list_proving_updates(WORKLOADS[name])
-    failed = [op for op in log.failed if op.workload == name and op.f in kinds and op.at_ns > log.recovery.start_ns]
+    failed = [
+        op for op in log.operations.failed if op.workload == name and op.f in kinds and op.at_ns > log.recovery.start_ns
+    ]
     return sum(not op.adapter_error and not is_normal_rejection(WORKLOADS[name], op.attempts) for op in failed)
 
 
@@ -118,28 +119,28 @@ def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     The nodes in `exited_nodes` have already been reported for exiting, so they are not reported again for failing to
     respond.
     """
-    if log.final_adapter_error is not None:
+    if log.final.adapter_error is not None:
         evidence = (
-            f"final reads keep raising {log.final_adapter_error}, so either the adapter is wrong or the store has not"
+            f"final reads keep raising {log.final.adapter_error}, so either the adapter is wrong or the store has not"
             f" recovered. {PROGRAMMING_ERROR_ADVICE}"
         )
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
-    unresponsive = {node for _, node in log.unresponsive_nodes}
+    unresponsive = {node for _, node in log.final.unresponsive_nodes}
     corrupted = find_corrupted_nodes(log)
     # A node whose disk was corrupted on purpose is allowed to stop responding, but the other nodes must still serve
     # every key. So the corruption is no excuse if some keys could not be read from any node (`unread_keys`).
-    is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
+    is_more_than_corruption = bool(log.final.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
             make_finding_for_corrupted_node(node, [f"{node} runs, but does not serve"])
             for node in sorted(unresponsive - exited_nodes)
         ]
-    workloads = {workload for workload, _ in log.unresponsive_nodes} or log.plan.workloads
+    workloads = {workload for workload, _ in log.final.unresponsive_nodes} or log.plan.workloads
     is_proved = _had_fair_chance_to_recover(log) and has_read_succeeded(log, workloads)
     if errors := list_errors_of_unresponsive_nodes(log):
         return [_finding_with_logged_error(log, errors, is_proved=is_proved)]
     if is_proved:
-        node = "" if log.unread_keys else min(unresponsive - exited_nodes - corrupted)
+        node = "" if log.final.unread_keys else min(unresponsive - exited_nodes - corrupted)
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", node=node, evidence=_describe_missing_reads(log))]
     # The reads at the end of the run have failed, but the store is not provably to blame. So report no violation. The
     # run still cannot pass without those reads, and will end as inconclusive.
@@ -169,7 +170,7 @@ def has_read_succeeded(log: RunLog, workloads: Collection[str]) -> bool:
     """
     if not log.capabilities.runs_adapter_code:
         return True
-    succeeded = {(workload, f) for _, workload, f, type_ in log.completions if type_ == "ok"}
+    succeeded = {(workload, f) for _, workload, f, type_ in log.operations.completions if type_ == "ok"}
     for workload in workloads:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
@@ -187,19 +188,19 @@ def _had_fair_chance_to_recover(log: RunLog) -> bool:
     The run must have completed, with all faults healed. There must have been no node failure, no infrastructure error,
     and no long stall of the harness.
     """
-    if not log.completed or log.interrupted or log.has_node_failure:
+    if not log.ending.completed or log.ending.interrupted or log.has_node_failure:
         return False
-    if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+    if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS:
         return False
-    healed = {step.fault for step in log.fault_steps if step.phase == FaultPhase.HEAL_CONFIRMED}
+    healed = {step.fault for step in log.faults.steps if step.phase == FaultPhase.HEAL_CONFIRMED}
     return all(fault.id in healed for fault in list_started_faults(log))
 
 
 def _describe_missing_reads(log: RunLog) -> str:
-    if unread := log.unread_keys:
-        detail = f"{len(unread)} of {format_count(log.final_read_count, 'final read')} failed (first key: {unread[0]})"
+    if unread := log.final.unread_keys:
+        detail = f"{len(unread)} of {format_count(log.final.read_count, 'final read')} failed (first key: {unread[0]})"
     else:
-        detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.unresponsive_nodes)
+        detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.final.unresponsive_nodes)
     headline = f"{_describe_end(log)}, {detail}, though this machine itself did not stall"
     errors = list_most_frequent_errors(_iter_failed_final_reads(log))
     quotes = [f"the most frequent error: {error.message}" for error in errors[:1]]
@@ -208,8 +209,8 @@ def _describe_missing_reads(log: RunLog) -> str:
 
 def _iter_failed_final_reads(log: RunLog) -> Iterator[FailedOperation]:
     """Keeps only the attempts at unresponsive nodes, unless some key could not be read from any node."""
-    for op in log.failed:
+    for op in log.operations.failed:
         if op.at_ns > log.recovery.start_ns and op.f == WORKLOADS[op.workload].final:
-            nodes = {node for workload, node in log.unresponsive_nodes if workload == op.workload}
-            attempts = tuple(attempt for attempt in op.attempts if log.unread_keys or attempt.node in nodes)
+            nodes = {node for workload, node in log.final.unresponsive_nodes if workload == op.workload}
+            attempts = tuple(attempt for attempt in op.attempts if log.final.unread_keys or attempt.node in nodes)
             yield replace(op, attempts=attempts)

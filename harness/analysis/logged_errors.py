@@ -16,11 +16,10 @@ import msgspec
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_crash, name_gist
-from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
 from splitbrain.harness.analysis.excuses import EXCUSE_GRACE_NS, EXCUSES_WITHOUT_FAULT, CrashFacts, find_excuse
 from splitbrain.harness.analysis.released_signatures import add_released_log_names
-from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
 from splitbrain.harness.diagnosis.error_signature import error_signature
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION
@@ -32,6 +31,8 @@ from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES, NETWORK_ERROR, 
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import NodeOutput, OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import NodeLogs
 from splitbrain.harness.util.secrets.masking import mask_secrets
 from splitbrain.harness.util.units import SECOND
 
@@ -69,20 +70,20 @@ def record_node_log_positions(
     """
     try:
         spans = {node: output.list_spans() for node, output in outputs.items()}
-        last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.unresponsive_nodes}
+        last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.final.unresponsive_nodes}
     except OSError as error:
         log.add_infrastructure_error(f"the logs of the nodes could not be read: {error}")
     else:
-        log.node_logs = NodeLogs(
+        log.nodes.logs = NodeLogs(
             spans, now_ns, capabilities.log_errors, capabilities.log_ignore, capabilities.fails_fast, last_errors
         )
 
 
 def list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:
     """Returns each (node, error) that may explain why a node does not respond: no healthy node has logged it too."""
-    if log.node_logs is None:
+    if log.nodes.logs is None:
         return []
-    unresponsive, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
+    unresponsive, errors = {node for _, node in log.final.unresponsive_nodes}, log.nodes.logs.last_errors
     harmless = {error_signature(error) for node in errors.keys() - unresponsive for error in errors[node]}
     nodes = sorted(unresponsive & errors.keys())
     return [(node, error) for node in nodes for error in errors[node] if error_signature(error) not in harmless]
@@ -93,17 +94,17 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> LogC
 
     An error is skipped if it is already reported as the reason for a node's exit.
     """
-    if log.node_logs is None:
+    if log.nodes.logs is None:
         return LogCheck([], [], [])
     errors: list[LoggedError] = []
-    for node, spans in log.node_logs.spans.items():
+    for node, spans in log.nodes.logs.spans.items():
         if any(finding.node == node and finding.check == Check.ASSERTION for finding in reported_exits):
             continue
         try:
-            errors += _scan_node_log(log, log.node_logs, node, spans)
+            errors += _scan_node_log(log, log.nodes.logs, node, spans)
         except OSError as error:
             log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
-    errors += list(_list_asserting_exits(log, log.node_logs, errors))
+    errors += list(_list_asserting_exits(log, log.nodes.logs, errors))
     occurrences: dict[str, list[LoggedError]] = {}
     excused = []
     for logged in sorted(errors, key=lambda logged: logged.at_ns):
@@ -113,7 +114,7 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> LogC
         occurrences.setdefault(name_crash(logged.error.crash), []).append(logged)
     exits = [
         (each.event.node, read_crash(each.event.fields))
-        for each in log.recorded_exits
+        for each in log.nodes.recorded_exits
         if any((finding.node, finding.at_ns) == (each.event.node, each.at_ns) for finding in reported_exits)
     ]
     distinct = [same for same in occurrences.values() if not any(_is_same_crash(same[0], *each) for each in exits)]
@@ -124,7 +125,7 @@ def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> LogC
 
 def _list_asserting_exits(log: RunLog, logs: NodeLogs, found: Collection[LoggedError]) -> Iterator[LoggedError]:
     """A start may fail, but not by an assertion. In some layouts, only the exit shows that it was more than logged."""
-    for each in log.recorded_exits:
+    for each in log.nodes.recorded_exits:
         node, crash = each.event.node, read_crash(each.event.fields)
         has_asserted = crash.source <= Source.FATAL_LINE and FAILED_ASSERTION.search(crash.message)
         is_harmless = NETWORK_ERROR.search(SOURCE_CODE.sub("", crash.message)) or is_mild(crash.message)
@@ -172,7 +173,7 @@ def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpa
                 continue
             time_index = time_index or LogTimeIndex(span.path.parent)
             written_ns = time_index.time_of_byte(span.path.name, error.offset) or logs.end_ns
-            at_ns = min(written_ns, logs.end_ns) - log.start_ns
+            at_ns = min(written_ns, logs.end_ns) - log.times.start_ns
             crash = CrashFacts(
                 node=node,
                 at_ns=at_ns,
@@ -198,7 +199,7 @@ def _is_part_of_excused_exit(log: RunLog, logged: LoggedError) -> bool:
         and abs(crash.at_ns - logged.at_ns) < EXCUSE_GRACE_NS
         and (logged.error.crash.message in crash.message or _announces_exit(logged.error))
         and (logged.excuse or (logged.error.pattern is None and crash.excuse not in EXCUSES_WITHOUT_FAULT))
-        for crash in log.excused_crashes
+        for crash in log.nodes.excused_crashes
     )
 
 

@@ -18,17 +18,13 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
-from splitbrain.harness.analysis.corrupted_nodes import (
-    find_corrupted_nodes,
-    make_finding_for_corrupted_node,
-)
+from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_exit, name_gist, name_site
-from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
-from splitbrain.harness.analysis.excuses import CrashFacts, find_excuse, find_removed_nodes
+from splitbrain.harness.analysis.excuses import CrashFacts, find_excuse
 from splitbrain.harness.analysis.failed_starts import list_failed_starts, may_be_waiting
 from splitbrain.harness.analysis.released_signatures import add_released_exit_names, drop_rust_backtraces
-from splitbrain.harness.analysis.run_log import CRASH_LOOP_EXITS, NodeExit, RecordedExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.event_kinds import EventKind
@@ -39,6 +35,10 @@ from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.nodes.error_lines import CRASH_LINE, HOST_ERROR, is_mild
 from splitbrain.harness.nodes.output import quote_exit, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.fault_history import find_last_crash_fault, find_removed_nodes
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import CRASH_LOOP_EXITS, RunLog
+from splitbrain.harness.record.subjects import NodeExit, RecordedExit
 from splitbrain.harness.util.units import SECOND
 
 ADDRESS_IN_USE = "address already in use"
@@ -49,9 +49,14 @@ def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> RecordedExit:
     """Records that a node's process has exited, and judges that. Without a restart, the test then stops."""
     event = _add_crash(event)
     recorded = RecordedExit(
-        event, at_ns, len(log.fault_steps), len(log.findings), list(log.refused_starts), log.failover_seconds
+        event,
+        at_ns,
+        len(log.faults.steps),
+        len(log.findings),
+        list(log.nodes.refused_starts),
+        log.nodes.failover_seconds,
     )
-    log.recorded_exits.append(recorded)
+    log.nodes.recorded_exits.append(recorded)
     recorded.excuse = _judge_exit(log, event, at_ns)
     return recorded
 
@@ -59,19 +64,20 @@ def record_node_exit(log: RunLog, event: NodeEvent, at_ns: int) -> RecordedExit:
 def drop_exit_judgments(log: RunLog) -> RunLog:
     """Returns a copy of the log without what `judge_recorded_exits` adds."""
     findings = [finding for finding in log.findings if finding.check not in {Check.ASSERTION, Check.EXIT}]
-    return replace(log, findings=findings, exits={}, excused_crashes=[], failed_starts={})
+    return replace(log, findings=findings, nodes=replace(log.nodes, exits={}, excused_crashes=[], failed_starts={}))
 
 
 def judge_recorded_exits(log: RunLog) -> None:
     """Reads the last output of each exit again, and judges the exit by what the log knew at that moment."""
-    for recorded in log.recorded_exits:
+    for recorded in log.nodes.recorded_exits:
         recorded.event = _add_crash(recorded.event)
         past = replace(
             log,
-            fault_steps=log.fault_steps[: recorded.step_count],
+            faults=replace(log.faults, steps=log.faults.steps[: recorded.step_count]),
             findings=[],
-            refused_starts=recorded.refused_starts,
-            failover_seconds=recorded.failover_seconds,
+            nodes=replace(
+                log.nodes, refused_starts=recorded.refused_starts, failover_seconds=recorded.failover_seconds
+            ),
         )
         recorded.excuse = _judge_exit(past, recorded.event, recorded.at_ns)
         log.findings[recorded.finding_count : recorded.finding_count] = past.findings
@@ -89,7 +95,7 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
     fields, crash = event.fields, read_crash(event.fields)
     name = name_exit(crash, fields.get("code"))
     if event.kind == FAILED_OPENING:
-        log.failed_starts[event.node] = NodeExit(at_ns, fields, name)
+        log.nodes.failed_starts[event.node] = NodeExit(at_ns, fields, name)
         return None
     last_lines = drop_rust_backtraces(fields).get("last_lines", [])
     last_lines = [*filterfalse(is_mild, last_lines[:-1]), *last_lines[-1:]]
@@ -113,7 +119,7 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
     elif not fields.get("starts_again") or (_is_exit_caused_by_host(event) and not facts.exposed_to):
         log.findings.append(replace(_permanent_exit_finding(log, event), at_ns=at_ns))
     elif not excuse:
-        log.exits.setdefault(event.node, []).append(node_exit)
+        log.nodes.exits.setdefault(event.node, []).append(node_exit)
     else:
         finding = (
             _failed_assertion_finding(log, event, assertion)
@@ -121,7 +127,7 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
             else _exit_finding(log, event.node, node_exit, message)
         )
         signature = compute_finding_signature(finding)
-        log.excused_crashes.append(
+        log.nodes.excused_crashes.append(
             ExcusedCrash(
                 event.node,
                 at_ns,
@@ -134,8 +140,8 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
             )
         )
         # A node that is no member need not run. If it never returns, the fault's recovery is missing.
-        if event.kind == EventKind.PROCESS_EXITED and event.node not in find_removed_nodes(log.fault_steps):
-            log.exits.setdefault(event.node, []).append(node_exit)
+        if event.kind == EventKind.PROCESS_EXITED and event.node not in find_removed_nodes(log.faults.steps):
+            log.nodes.exits.setdefault(event.node, []).append(node_exit)
             _record_failed_start(log, event.node, node_exit)
         return excuse
     return None
@@ -143,19 +149,19 @@ def _judge_exit(log: RunLog, event: NodeEvent, at_ns: int) -> str | None:
 
 def _record_failed_start(log: RunLog, node: str, node_exit: NodeExit) -> None:
     """Keeps the first of several exits with the same error. Its time is the best clue to the fault that caused it."""
-    earlier_exit = log.failed_starts.get(node)
+    earlier_exit = log.nodes.failed_starts.get(node)
     if earlier_exit is None or earlier_exit.name != node_exit.name:
-        log.failed_starts[node] = node_exit
+        log.nodes.failed_starts[node] = node_exit
 
 
 def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
     """Returns a finding for each distinct crash of a node that has no excuse, or after which it never recovered."""
     down = _find_nodes_that_stayed_down(log)
     findings = []
-    for node in sorted({*log.exits, *log.failed_starts}):
-        exits = [node_exit for node_exit in log.exits.get(node, ()) if node_exit.excuse is None]
-        failed_start = log.failed_starts.get(node) if node in down else None
-        if failed_start and (not exits or failed_start.name == log.exits[node][-1].name):
+    for node in sorted({*log.nodes.exits, *log.nodes.failed_starts}):
+        exits = [node_exit for node_exit in log.nodes.exits.get(node, ()) if node_exit.excuse is None]
+        failed_start = log.nodes.failed_starts.get(node) if node in down else None
+        if failed_start and (not exits or failed_start.name == log.nodes.exits[node][-1].name):
             exits.append(failed_start)
         firsts: dict[str, NodeExit] = {}
         for node_exit in exits:
@@ -169,19 +175,19 @@ def check_for_unexpected_node_exits(log: RunLog) -> list[Finding]:
 
 def _find_nodes_that_stayed_down(log: RunLog) -> set[str]:
     # A node that is down without exiting again and again may only be slow to start.
-    late_exits = [crash.node for crash in log.excused_crashes if crash.at_ns > log.recovery.start_ns]
-    down = {node for node in log.down_nodes if late_exits.count(node) >= CRASH_LOOP_EXITS}
-    down |= {node for _, node in log.unresponsive_nodes}
-    if log.abandoned_nodes:  # The others have had less time, and may need those nodes.
+    late_exits = [crash.node for crash in log.nodes.excused_crashes if crash.at_ns > log.recovery.start_ns]
+    down = {node for node in log.nodes.down if late_exits.count(node) >= CRASH_LOOP_EXITS}
+    down |= {node for _, node in log.final.unresponsive_nodes}
+    if log.nodes.abandoned:  # The others have had less time, and may need those nodes.
         looping = {node for node in down if len(list_failed_starts(log, node)) >= CRASH_LOOP_EXITS}
         down = {node for node in looping if not may_be_waiting(log, node)}
-    return down | log.abandoned_nodes.keys()
+    return down | log.nodes.abandoned.keys()
 
 
 def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stayed_down: bool) -> Finding:
     at_ns = node_exit.at_ns
     crash = find_last_crash_fault(log, node, at_ns)
-    is_failed_start = node_exit is log.failed_starts.get(node) or node in log.abandoned_nodes
+    is_failed_start = node_exit is log.nodes.failed_starts.get(node) or node in log.nodes.abandoned
     if stayed_down and (crash is not None or is_failed_start):
         result = "could not start again"
     elif stayed_down:
@@ -196,11 +202,11 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
     if (exit_signal := find_exit_signal(node_exit.fields.get("code"))) in CRASH_SIGNALS:
         lines[-1] += f" ({signal.Signals(exit_signal).name})"
     lines[2:2] = _describe_site(node_exit)
-    exit_count = len(log.crash_times.get(node, ())) + sum(excused.node == node for excused in log.excused_crashes)
+    exit_count = len(log.crash_times.get(node, ())) + sum(excused.node == node for excused in log.nodes.excused_crashes)
     if exit_count >= CRASH_LOOP_EXITS:
         lines.append(f"it exited {exit_count} times in all")
-    if stayed_down and node in log.abandoned_nodes:
-        seconds = log.abandoned_nodes[node] / SECOND
+    if stayed_down and node in log.nodes.abandoned:
+        seconds = log.nodes.abandoned[node] / SECOND
         lines.append(f"Splitbrain stopped restarting it at {seconds:.1f} s, so liveness was not checked")
     if stayed_down and crash is not None and is_first_start_crash(crash):
         lines += [str(describe_crashes(node, crash.parameters)), *FIRST_START_FACTS]

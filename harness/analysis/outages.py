@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
 from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, is_normal_rejection, list_proving_updates
-from splitbrain.harness.analysis.run_log import RunLog, list_started_faults
-from splitbrain.harness.analysis.sick_periods import SickPeriod, compute_client_margin_ns, list_outages
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.fault_history import list_started_faults
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.sick_periods import SickPeriod, compute_client_margin_ns, list_outages
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -63,15 +64,15 @@ def list_tolerated_outages(log: RunLog) -> list[SickPeriod]:
 
 
 def find_doubt(log: RunLog, outage: SickPeriod) -> str | None:
-    if log.worst_stall_ns >= MAX_HARNESS_STALL_NS:
-        return f"this machine stalled for {log.worst_stall_ns / SECOND:.0f} s during the run"
+    if log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+        return f"this machine stalled for {log.machine.worst_stall_ns / SECOND:.0f} s during the run"
     if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
         return "the run had an infrastructure error"
     if fault_id := _find_overlapping_fault(log, outage):
         return f"the fault {fault_id} was not over"
     if damaged := set(find_corrupted_nodes(log, outage.end_ns)) - {outage.sickness.node}:
         return f"files of {min(damaged)} had been damaged"
-    exited = {each.event.node for each in log.recorded_exits if outage.start_ns <= each.at_ns <= outage.end_ns}
+    exited = {each.event.node for each in log.nodes.recorded_exits if outage.start_ns <= each.at_ns <= outage.end_ns}
     if others := exited - {outage.sickness.node}:
         return f"{min(others)} exited meanwhile"
     if not _has_update_failed_at_healthy_node(log, outage):
@@ -82,7 +83,11 @@ def find_doubt(log: RunLog, outage: SickPeriod) -> str | None:
 
 
 def _is_violation(log: RunLog, outage: SickPeriod) -> bool:
-    return outage.fault.kind in log.promised_moves and bool(outage.has_passed_control) and not find_doubt(log, outage)
+    return (
+        outage.fault.kind in log.expected.promised_moves
+        and bool(outage.has_passed_control)
+        and not find_doubt(log, outage)
+    )
 
 
 def _describe_outage(outage: SickPeriod) -> str:
@@ -109,5 +114,5 @@ def _has_update_failed_at_healthy_node(log: RunLog, outage: SickPeriod) -> bool:
         and not op.adapter_error
         and not is_normal_rejection(WORKLOADS[op.workload], op.attempts)
         and any(attempt.node != outage.sickness.node for attempt in op.attempts)
-        for op in log.failed
+        for op in log.operations.failed
     )

@@ -34,19 +34,8 @@ from splitbrain.harness.analysis.custom_fault_outcomes import (
     count_effective_faults_of_interrupted_types,
     find_interrupted_custom_faults,
 )
-from splitbrain.harness.analysis.failover import (
-    find_leader_isolation_period,
-    isolates_leader,
-)
 from splitbrain.harness.analysis.missed_places import explain_missed_places
 from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, find_slow_recoveries
-from splitbrain.harness.analysis.run_log import (
-    RunLog,
-    describe_fault_with_actual_target,
-    list_started_faults,
-    phases_reached_by_each_fault,
-)
-from splitbrain.harness.analysis.sick_periods import list_outages, measure_sick_ns
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
@@ -59,6 +48,14 @@ from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
+from splitbrain.harness.record.failover import find_leader_isolation_period, isolates_leader
+from splitbrain.harness.record.fault_history import (
+    describe_fault_with_actual_target,
+    list_started_faults,
+    phases_reached_by_each_fault,
+)
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.sick_periods import list_outages, measure_sick_ns
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -109,10 +106,10 @@ class PassCriterion(msgspec.Struct, frozen=True):
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
     """Evaluates the conditions that a run must meet to pass, and returns both the met and the unmet ones."""
     # The control of an experiment is all baseline, and cannot be extended. It has the criteria of the other trials.
-    is_control = not log.fault_types and log.baseline_end_ns == log.planned_faults_end_ns
-    has_baseline = log.baseline_end_ns and not is_control
+    is_control = not log.faults.types and log.times.baseline_end_ns == log.times.planned_faults_end_ns
+    has_baseline = log.times.baseline_end_ns and not is_control
     criteria = _criteria_with_baseline(log) if has_baseline else _criteria_without_baseline(log)
-    if log.stored_places:
+    if log.faults.stored_places:
         missed = explain_missed_places(log)
         observed = f"that {missed}" if missed else "evidence"
         criteria.append(PassCriterion(STORED_PLACES_CRITERION, "evidence", observed, met=missed is None))
@@ -136,7 +133,7 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     criteria += _aimed_fault_criteria(log).values()
     # With `--faults chaos`, faults overlap, so a fault may find that another fault has already taken down all its
     # targets. It then does nothing, and there is nothing for the cluster to recover from.
-    without_live_targets = {step.fault for step in log.fault_steps if step.evidence.get("targets_down")}
+    without_live_targets = {step.fault for step in log.faults.steps if step.evidence.get("targets_down")}
     for fault in list_started_faults(log):
         if fault.id not in without_live_targets:
             criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
@@ -152,12 +149,12 @@ def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
     Each requirement is mapped to the type of fault to inject next. For example, "enough reads during partitions" is
     mapped to a partition. The result is empty if the run can no longer pass anyway.
     """
-    if not log.fault_types or not _can_still_pass(log):
+    if not log.faults.types or not _can_still_pass(log):
         return {}
-    killing_type = next((name for name in log.fault_types if FAULT_TYPES[name].kills_nodes), KILL.name)
-    isolating_type = next((name for name in log.fault_types if FAULT_TYPES[name].leader_isolating_kinds), "")
+    killing_type = next((name for name in log.faults.types if FAULT_TYPES[name].kills_nodes), KILL.name)
+    isolating_type = next((name for name in log.faults.types if FAULT_TYPES[name].leader_isolating_kinds), "")
     needed_types = {criterion: name for name, criterion in _aimed_fault_criteria(log).items()}
-    needed_types |= dict.fromkeys(_load_criteria(log), log.fault_types[0])
+    needed_types |= dict.fromkeys(_load_criteria(log), log.faults.types[0])
     needed_types |= {criterion: name for name, criterion in _unscheduled_type_criteria(log).items()}
     needed_types |= {criterion: name for name, criterion in _started_type_criteria(log).items()}
     needed_types |= {criterion: name for name, criterion in _interrupted_type_criteria(log).items()}
@@ -199,7 +196,7 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
         name: PassCriterion(
             f"{name} faults", "at least 1", "none, since the run is too short", met=False, advice=ADVICE_LONGER_RUN
         )
-        for name in log.fault_types
+        for name in log.faults.types
         if name not in scheduled_types
     }
 
@@ -286,7 +283,7 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
     If the fault did not reach that phase, the result says why.
     """
     name = f"{fault.id} ({describe_fault_with_actual_target(log, fault)}) {phase_label}"
-    steps = [step for step in log.fault_steps if step.fault == fault.id]
+    steps = [step for step in log.faults.steps if step.fault == fault.id]
     phases = {step.phase for step in steps}
     if phase in phases:
         return PassCriterion(name, "evidence", "evidence", met=True)
@@ -312,13 +309,13 @@ def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     Some `crash` faults aim at a call that a node makes during startup, so they first kill and restart the node. That
     first kill does not count, because it tests no more than an ordinary `kill` fault does.
     """
-    if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or not log.baseline_end_ns:
+    if CRASH.name not in log.faults.types or not log.capabilities.has_crash_points or not log.times.baseline_end_ns:
         return []
     faults = {fault.id: fault for fault in log.schedule}
-    steps = [step for step in log.fault_steps if step.fault in faults]
+    steps = [step for step in log.faults.steps if step.fault in faults]
     count = sum(CrashEvidence.from_step(faults[step.fault], step) is not None for step in steps)
     advice = ADVICE_LONGER_RUN
-    if log.crash_visits and not any(visit.seen for visit in log.crash_visits):
+    if log.faults.crash_visits and not any(visit.seen for visit in log.faults.crash_visits):
         advice = "the nodes changed no file in `node.data`; let the store keep its data there"
     return [_minimum_count_criterion("crashes at crash points", 1, count, advice)]
 
@@ -331,26 +328,26 @@ def _workload_success_criteria(log: RunLog) -> Iterator[PassCriterion]:
 
     This weak check is for runs that have no fault-free period from which to derive an expected rate.
     """
-    successes = Counter(workload for _, workload, _, type_ in log.completions if type_ == "ok")
+    successes = Counter(workload for _, workload, _, type_ in log.operations.completions if type_ == "ok")
     for workload in dict.fromkeys(workload for workload, _ in log.operation_kinds):
         yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload])
 
 
 def _load_criteria(log: RunLog) -> list[PassCriterion]:
     criteria = _baseline_load_criteria(log)
-    if log.fault_types:
+    if log.faults.types:
         criteria += [criterion for criterion, _ in _criteria_for_load_under_faults(log)]
     return criteria
 
 
 def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
     """Checks that each kind of operation succeeded at least a few times before the first fault."""
-    successes = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
+    successes = _count_successes(log, BEFORE_RUN_NS, log.times.baseline_end_ns)
     criteria = []
     for kind in log.operation_kinds:
         advice = ""
         if successes[kind] < MIN_SUCCESSES_PER_KIND:
-            advice = _advise_on_load(log, kind, BEFORE_RUN_NS, log.baseline_end_ns)
+            advice = _advise_on_load(log, kind, BEFORE_RUN_NS, log.times.baseline_end_ns)
         name = f"{_format_operation_kind(kind)} operations answered before the faults"
         criteria.append(_minimum_count_criterion(name, MIN_SUCCESSES_PER_KIND, successes[kind], advice))
     return criteria
@@ -364,19 +361,19 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
 
     Yields (criterion, is_final) for each kind. `is_final` is True if extending the run could not change the result.
     """
-    planned_end_ns = log.planned_faults_end_ns or log.faults_end_ns
+    planned_end_ns = log.times.planned_faults_end_ns or log.times.faults_end_ns
     start_ns = _find_start_of_faults(log)
     planned_duration_ns = max(0, planned_end_ns - start_ns - measure_sick_ns(log, planned_end_ns))
-    in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
+    in_baseline = _count_successes(log, BEFORE_RUN_NS, log.times.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
     # Choose when to stop counting successful operations toward MIN_SUCCESSES_PER_KIND. Normally, stop when the faults
     # end. But if the store has several kinds of nodes (`roles`), count until the end of the run. Such a store may
     # rightly serve nothing during a fault, for example while its only database is down. A short run could otherwise
     # never pass. The same holds for an outage under a sick leader.
-    last_counted_ns = NEVER_NS if log.plan.roles or list_outages(log) else log.faults_end_ns
+    last_counted_ns = NEVER_NS if log.plan.roles or list_outages(log) else log.times.faults_end_ns
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
-        share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
+        share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.times.baseline_end_ns)
         # `share` is the number of successes to require during the faults, based on the throughput before the faults. Do
         # not use it in a benchmark of two versions of the store (`plan.side` is set). There, the clients run at full
         # speed before the faults and are throttled afterwards, so they could never reach `share`.
@@ -396,7 +393,7 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
             # help, because `minimum` grows in proportion to the throughput.
             advice = ADVICE_FEWER_FAULTS
         else:
-            advice = _advise_on_load(log, kind, start_ns, log.faults_end_ns)
+            advice = _advise_on_load(log, kind, start_ns, log.times.faults_end_ns)
         name = f"{_format_operation_kind(kind)} operations answered under faults"
         yield _minimum_count_criterion(name, minimum, count, advice), is_frequent
 
@@ -411,15 +408,15 @@ def _find_start_of_faults(log: RunLog) -> int:
     successes between 5 s and 7 s must not let the store pass.
     """
     if not log.plan.roles:
-        return log.baseline_end_ns
-    install_times_ns = [step.at for step in log.fault_steps if step.phase == FaultPhase.INSTALLED]
-    return max(log.baseline_end_ns, min(install_times_ns, default=0))
+        return log.times.baseline_end_ns
+    install_times_ns = [step.at for step in log.faults.steps if step.phase == FaultPhase.INSTALLED]
+    return max(log.times.baseline_end_ns, min(install_times_ns, default=0))
 
 
 def _count_successes(log: RunLog, after_ns: int, until_ns: int) -> Counter[OperationKind]:
     return Counter(
         (workload, f)
-        for end_ns, workload, f, type_ in log.completions
+        for end_ns, workload, f, type_ in log.operations.completions
         if type_ == "ok" and after_ns < end_ns <= until_ns
     )
 
@@ -435,21 +432,21 @@ def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: i
 
     Returns "" if no change would help.
     """
-    if not any(type_ == "ok" for *_, type_ in log.completions):
+    if not any(type_ == "ok" for *_, type_ in log.operations.completions):
         return ""  # Give no advice, because no operation works at all. The clients' errors in the report say why.
     completed_count = sum(
-        (workload, f) == kind and after_ns < end_ns <= until_ns for end_ns, workload, f, _ in log.completions
+        (workload, f) == kind and after_ns < end_ns <= until_ns for end_ns, workload, f, _ in log.operations.completions
     )
     failed = [
         op
-        for op in log.failed
+        for op in log.operations.failed
         if (op.workload, op.f) == kind and after_ns < op.at_ns <= until_ns and not op.succeeded_later
     ]
     if 2 * len(failed) <= completed_count:
         return ADVICE_MORE_OPERATIONS
     # If most failures before the first fault were timeouts, the store is overloaded. Later timeouts may be due to
     # faults.
-    if until_ns <= log.baseline_end_ns and 2 * sum(op.timed_out for op in failed) > len(failed):
+    if until_ns <= log.times.baseline_end_ns and 2 * sum(op.timed_out for op in failed) > len(failed):
         return ADVICE_LOWER_RATE
     return ""
 
@@ -464,10 +461,14 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         # Count only reads, because only they can reveal stale data. If the workloads have no reads, all operations are
         # counted instead.
         functions = {"read"}
-    read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
-    baseline_count = bisect_right(read_times, log.baseline_end_ns)
+    read_times = sorted(
+        end_ns for end_ns, _, f, type_ in log.operations.completions if f in functions and type_ == "ok"
+    )
+    baseline_count = bisect_right(read_times, log.times.baseline_end_ns)
     duration_ns = sum(end_ns - start_ns for start_ns, end_ns in periods)
-    minimum = max(1, round(MIN_READ_RATE_SHARE_IN_PARTITIONS * baseline_count * duration_ns / log.baseline_end_ns))
+    minimum = max(
+        1, round(MIN_READ_RATE_SHARE_IN_PARTITIONS * baseline_count * duration_ns / log.times.baseline_end_ns)
+    )
     count = counted_until_ns = 0
     for start_ns, end_ns in sorted(periods):
         # Partitions may overlap. Count a read only once, even if it happened during two partitions.
@@ -520,32 +521,34 @@ def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
     Every key must have been read from at least one node. Every node must have been asked for a read of each
     workload, with success.
     """
-    has_final_reads = log.final_read_count > 0
-    observed_keys = f"{log.final_read_count - len(log.unread_keys)} answered"
-    if log.unread_keys:
-        observed_keys += f"; not {', '.join(log.unread_keys[:MAX_NAMED_KEYS])}"
+    has_final_reads = log.final.read_count > 0
+    observed_keys = f"{log.final.read_count - len(log.final.unread_keys)} answered"
+    if log.final.unread_keys:
+        observed_keys += f"; not {', '.join(log.final.unread_keys[:MAX_NAMED_KEYS])}"
     if not has_final_reads:
         observed_nodes = "none was asked"
-    elif log.unresponsive_nodes:
-        observed_nodes = "; ".join(f"{node} answered none of {workload}" for workload, node in log.unresponsive_nodes)
+    elif log.final.unresponsive_nodes:
+        observed_nodes = "; ".join(
+            f"{node} answered none of {workload}" for workload, node in log.final.unresponsive_nodes
+        )
     else:
         observed_nodes = describe_unread_nodes(log, log.plan.topology.client_nodes) or "all answered"
     advice = ""
-    if log.worst_stall_ns >= MAX_HARNESS_STALL_NS:
-        advice = f"this machine stalled for {log.worst_stall_ns / SECOND:.0f} s: run again when it is less busy"
+    if log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+        advice = f"this machine stalled for {log.machine.worst_stall_ns / SECOND:.0f} s: run again when it is less busy"
     return [
         PassCriterion(
             "final reads after healing",
-            f"{max(log.final_read_count, 1)} answered",
+            f"{max(log.final.read_count, 1)} answered",
             observed_keys,
-            met=has_final_reads and not log.unread_keys,
+            met=has_final_reads and not log.final.unread_keys,
             advice=advice,
         ),
         PassCriterion(
             "final reads at every node",
             "1 of each workload answered or redirected by each",
             observed_nodes,
-            met=has_final_reads and not log.unresponsive_nodes,
+            met=has_final_reads and not log.final.unresponsive_nodes,
             advice=advice,
         ),
     ]
@@ -555,13 +558,13 @@ def describe_unread_nodes(log: RunLog, nodes: Iterable[str]) -> str | None:
     """Says which of the nodes answered no final read themselves, and why."""
     nodes_by_reason: dict[str, list[str]] = {}
     for node in nodes:
-        if node in log.final_readers:
+        if node in log.final.readers:
             continue
-        if node in log.refused_starts:
+        if node in log.nodes.refused_starts:
             reason = "{} refused to start with damaged files"
-        elif node in log.final_redirectors:
+        elif node in log.final.redirectors:
             reason = "{} only redirected or refused reads"
-        elif "" in log.final_readers:
+        elif "" in log.final.readers:
             reason = "the client does not say whether {} answered"
         else:
             reason = "other nodes answered for {}"
@@ -605,7 +608,7 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     else:
         observed = f"{election_count} after {len(results)} such kills"
         advice = "if the store needs longer to elect a leader, raise `time_scale` in its adapter"
-        if not election_count and len({node for _, node, _ in log.elections}) == 1:
+        if not election_count and len({node for _, node, _ in log.nodes.elections}) == 1:
             advice = "if the leader of this store never changes, remove `is_leader` from its adapter"
     name = "elections after kills of the leader"
     return [PassCriterion(name, f"at least {minimum}", observed, met=election_count >= minimum, advice=advice)]
@@ -628,7 +631,7 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     if FaultPhase.HEALED in steps:
         end_ns = steps[FaultPhase.HEALED].at
     elif isinstance(fault.until, Trigger):
-        end_ns = log.faults_end_ns
+        end_ns = log.times.faults_end_ns
     else:
         end_ns = fault.until
     deadline_ns = end_ns + round(ELECTION_GRACE_NS * log.time_scale)

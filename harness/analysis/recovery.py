@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.client_errors import is_failed_operation
-from splitbrain.harness.analysis.run_log import Recovery, RunLog
 from splitbrain.harness.cluster import Completion, OperationAttempt
 from splitbrain.harness.config.user_workloads import workload_source_file
+from splitbrain.harness.record.client_errors import is_failed_operation
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import Recovery
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.workload import Workload

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.network.partition import BETWEEN_SIDES
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, affected_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.text import join_with_and
 
@@ -21,7 +21,7 @@ def count_faults_by_role(log: RunLog) -> FaultsByRole:
 
     Counts of zero are included. The result is empty if the store's adapter declares no roles.
     """
-    counts = {role.name: dict.fromkeys(log.fault_types, 0) for role in log.plan.roles}
+    counts = {role.name: dict.fromkeys(log.faults.types, 0) for role in log.plan.roles}
     for fault in log.schedule:
         step = log.steps_by_phase(fault.id).get(FaultPhase.TOOK_EFFECT)
         for role in log.plan.roles:

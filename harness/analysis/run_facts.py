@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.analysis.history_findings import correct_responding_nodes
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import MARGIN_NS, RunFacts
 from splitbrain.harness.outcome import Check
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS
 
 
@@ -17,7 +17,7 @@ def collect_run_facts(log: RunLog, findings: Sequence[Finding]) -> RunFacts:
     return RunFacts(
         client_nodes=frozenset(log.plan.topology.client_nodes),
         crashes=NodeRoles(log).crashes,
-        elections_ns=[at_ns for at_ns, _, _ in log.elections if at_ns > 0],
+        elections_ns=[at_ns for at_ns, _, _ in log.nodes.elections if at_ns > 0],
         responders=_find_responders(log, {index for finding in findings for index in finding.proof}),
         missing_majority=_find_missing_majority(log, findings),
         final_reads_ns=next((event["t"] for event in log.history if event.get("final")), NEVER_NS),
@@ -37,6 +37,6 @@ def _find_responders(log: RunLog, invocations: set[int]) -> dict[int, str]:
 
 def _find_missing_majority(log: RunLog, findings: Sequence[Finding]) -> frozenset[str]:
     exited = {finding.node for finding in findings if finding.check == Check.EXIT and finding.is_violation}
-    down = exited & {node for _, node in log.unresponsive_nodes}
+    down = exited & {node for _, node in log.final.unresponsive_nodes}
     groups = [role.nodes for role in log.plan.topology.roles]
     return frozenset(down if any(2 * len(down.intersection(nodes)) >= len(nodes) for nodes in groups) else ())

@@ -11,7 +11,6 @@ from bisect import bisect
 from functools import cached_property
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.diagnosis.node_roles import (
     DEPOSED_LEADER,
     FOLLOWER,
@@ -20,6 +19,7 @@ from splitbrain.harness.diagnosis.node_roles import (
     RESTARTED,
     UNKNOWN_ROLE,
 )
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -43,15 +43,17 @@ class NodeRoles:
         exits = [(at_ns, node) for node, times_ns in log.crash_times.items() for at_ns in times_ns]
         kills = [(step.start_ns, node) for step, node in outages if step.start_ns]  # not those of the first start
         self.crashes = sorted([*kills, *exits, *self._restarts])  # when which node went down, or started again
-        self._resignations = log.resignations
-        self._leadership_ends = [*log.resignations, *self._restarts]
+        self._resignations = log.nodes.resignations
+        self._leadership_ends = [*log.nodes.resignations, *self._restarts]
 
     @cached_property
     def addressed_nodes(self) -> dict[int | None, str]:
         """For rerouted requests, by the index of the response. Lists of known failures match on this node's role."""
         log = self._log
         return {
-            event["i"]: event["node"] for event in log.history if "node" in event and event.get("op") in log.responders
+            event["i"]: event["node"]
+            for event in log.history
+            if "node" in event and event.get("op") in log.operations.responders
         }
 
     @cached_property

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.faults.storage.write_faults import NO_WRITE_SEEN, WriteFaultEvidence, is_write_fault
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
 
@@ -15,7 +15,7 @@ def describe_unreached_writes(log: RunLog) -> Iterator[str]:
     """Yields the caveats of a pass."""
     fault_ids = {fault.id for fault in log.schedule if is_write_fault(fault)}
     records = [
-        msgspec.convert(step.evidence, WriteFaultEvidence) for step in log.fault_steps if step.fault in fault_ids
+        msgspec.convert(step.evidence, WriteFaultEvidence) for step in log.faults.steps if step.fault in fault_ids
     ]
     counts = [each for record in records for each in record.writes.values()]
     if counts and not any(each.first_call for each in counts):

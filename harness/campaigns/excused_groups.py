@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from splitbrain.harness.analysis.excused_crashes import ExcusedCrash, rank_excused_crash
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash, rank_excused_crash
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import format_count
 

@@ -9,13 +9,9 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excused_crashes import (
-    ExcusedCrash,
-)
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.role_faults import FaultsByRole
-from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobKey,
@@ -28,12 +24,14 @@ from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.observer import observe_run
@@ -178,7 +176,9 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
     observation = None
     if stored.plan.cluster != "sim":
-        observation, _ = observe_run(folder, replace(log, interrupted=True), analysis, run.metadata)
+        observation, _ = observe_run(
+            folder, replace(log, ending=replace(log.ending, interrupted=True)), analysis, run.metadata
+        )
     return replace(
         stored,
         observation=observation,
@@ -201,11 +201,11 @@ def _rebuild_run_log(run: RunFiles, plan: Plan) -> RunLog:
     log.history = history
     # Restore the elections and faults from the run's files. They show whether a node was a leader, a follower or just
     # restarted when it responded. That is needed for failure labels such as `stale-read/follower`.
-    log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
-    log.resignations = [
+    log.nodes.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
+    log.nodes.resignations = [
         (event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == EventKind.RESIGNED
     ]
-    log.fault_steps = [
+    log.faults.steps = [
         FaultProgress(fault.id, FaultPhase(step.phase), step.at_ns, fault.resolved, step.evidence)
         for fault in (*run.faults, *run.unreached_faults)
         for step in fault.phases

@@ -20,7 +20,6 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.analysis.node_exits import FAILED_OPENING, record_node_exit
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.clusters.crash_stacks import describe_last_moments
 from splitbrain.harness.config.plan import Plan
@@ -53,6 +52,7 @@ from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 from splitbrain.harness.outcome import Check
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
@@ -185,16 +185,16 @@ class FirstStartCrash(FirstStart):
             log.prepend_fault(msgspec.structs.replace(self._fault, parameters=parameters))
 
     def record_failed_opening(self, log: RunLog) -> None:
-        if self._crash is None or log.fault_steps:
+        if self._crash is None or log.faults.steps:
             return
         self.add_to_schedule(log)
         resolved = {"nodes": [self._node]}
         evidence = {"point": self._crash.point}
-        log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
-        log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))
+        log.faults.steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
+        log.faults.steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))
         if self._failed_start is not None:
             record_node_exit(log, self._failed_start, 0)
-            log.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
+            log.final.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
         elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
             log.add_infrastructure_error(f"before that, {self.describe_crash()}; {FIRST_START_ADVICE}")
 
@@ -250,7 +250,9 @@ def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | Non
         return FirstStart()
     rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - A schedule needs no secure randomness.
     parameters = {"order": shuffled_copy(rng, log.plan.node_ids)}
-    fault = Fault(FAULT_ID, CRASH.name, CRASH_KIND, ("one",), parameters, log.baseline_end_ns, log.baseline_end_ns + 1)
+    fault = Fault(
+        FAULT_ID, CRASH.name, CRASH_KIND, ("one",), parameters, log.times.baseline_end_ns, log.times.baseline_end_ns + 1
+    )
     phase_record = earlier_runs.phases.get(NodePhase.FIRST_START)
     if phase_record is None:
         return FirstStartCrash(fault, CrashChoice(NodePhase.FIRST_START, {}), log.plan)

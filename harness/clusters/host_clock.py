@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from splitbrain.harness.analysis.run_log import ClockStep
+from splitbrain.harness.record.subjects import ClockStep
 from splitbrain.harness.util.units import MILLISECOND
 
 MIN_STEP_NS = 100 * MILLISECOND  # the smallest jump of a clock fault; smaller steps count once they add up to it

@@ -260,8 +260,8 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
 def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
     """Imports a history into a new folder below `out`, checks it, and writes its report there."""
     from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
-    from splitbrain.harness.adapters.api import READ_AFTER_WRITE
-    from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
+    from splitbrain.harness.adapters.api import LINEARIZABLE, READ_AFTER_WRITE
+    from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
     from splitbrain.harness.runner.external_history import import_history, write_report_for_imported_history
 
     with _add_file_name_to_errors(file, settings):

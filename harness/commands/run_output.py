@@ -9,9 +9,6 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.analysis.excused_crashes import (
-    summarize_excused_crashes,
-)
 from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
 from splitbrain.harness.commands.terminal_output import (
     make_stdout_console,
@@ -21,6 +18,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
+from splitbrain.harness.diagnosis.excused_crashes import summarize_excused_crashes
 from splitbrain.harness.diagnosis.findings import (
     EXIT_STATUS,
     Finding,

@@ -228,12 +228,12 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
 
 def _list_missing_allowances(history: Path, workload: str, level: str) -> list[str]:
     """Says what a run at this level would have done for the store, and the recorded run has not."""
-    from splitbrain.harness.analysis.consistency import (
-        LEVELS_WITH_FRESH_READS,
-        LINEARIZABLE,
+    from splitbrain.harness.adapters.api import LINEARIZABLE
+    from splitbrain.harness.adapters.declarations.consistency_levels import (
         SESSION_CONSISTENCY_LEVELS,
         get_required_consistency_model,
     )
+    from splitbrain.harness.analysis.consistency import LEVELS_WITH_FRESH_READS
 
     run_level = (_read_run_of_history(history) or _StoredRunFields()).plan.consistency_model
     recorded, checked = (get_required_consistency_model(workload, each) for each in (run_level, level))

@@ -10,9 +10,6 @@ import msgspec
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.analysis.excused_crashes import (
-    describe_excused_crashes,
-)
 from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
 from splitbrain.harness.commands.run_output import print_next_steps, print_overview
 from splitbrain.harness.commands.terminal_output import (
@@ -26,6 +23,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     print_verdict,
 )
+from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import SICKNESS_EVIDENCE, Sickness
 from splitbrain.harness.outcome import Outcome

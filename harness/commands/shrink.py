@@ -11,7 +11,6 @@ from typing import Annotated, NoReturn
 import msgspec
 import typer
 
-from splitbrain.harness.analysis.run_log import find_baseline_end_ns
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
     FailingRunArgument,
@@ -35,6 +34,7 @@ from splitbrain.harness.failures.shrink.real import (
 )
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.shrink.simulated_experiment import record_experiment_from_shrinking
+from splitbrain.harness.record.run_log import find_baseline_end_ns
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM

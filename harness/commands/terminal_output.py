@@ -19,7 +19,7 @@ from splitbrain.harness.util.text import escape_for_terminal
 if TYPE_CHECKING:  # A short `check` imports neither.
     from rich.console import Console
 
-    from splitbrain.harness.analysis.client_errors import ClientError
+    from splitbrain.harness.record.client_errors import ClientError
 
 EXIT_INTERRUPTED = 3
 LABEL_WIDTH = 12
@@ -102,7 +102,7 @@ def print_client_errors(errors: Iterable[ClientError], outcome: Outcome) -> None
     """Prints the most frequent errors of a run's clients, one per line."""
     from rich.markup import escape
 
-    from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
+    from splitbrain.harness.record.client_errors import select_client_errors_to_show
 
     for index, error in enumerate(select_client_errors_to_show(errors, outcome)):
         label = "errors" if index == 0 else ""

@@ -11,8 +11,9 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.adapters.clients.results import ACCOUNTS, OPENING_BALANCE
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
+from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.sim.run import simulate

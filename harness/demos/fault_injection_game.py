@@ -10,8 +10,9 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.adapters.builtin.log_dump import format_log_entry_command
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_history_with_step_budget, check_workload_history
+from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind

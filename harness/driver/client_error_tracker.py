@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
-from splitbrain.harness.analysis.client_errors import FailedOperation, is_failed_operation
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import ANY_NODE, ClusterError, Completion
+from splitbrain.harness.record.client_errors import FailedOperation, is_failed_operation
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import Op, is_cas_on_missing_key
 
@@ -28,16 +28,18 @@ class ErrorTracker:
         if not is_failed_operation(completion):
             self._detector.record_success(kind)
             if attempts := tuple(attempt for attempt in completion.attempts if attempt.adapter_error):
-                self._log.failed.append(FailedOperation(now_ns, op.workload, op.f, attempts, succeeded_later=True))
+                self._log.operations.failed.append(
+                    FailedOperation(now_ns, op.workload, op.f, attempts, succeeded_later=True)
+                )
             return
         failed = FailedOperation(now_ns, op.workload, op.f, completion.attempts)
-        self._log.failed.append(failed)
+        self._log.operations.failed.append(failed)
         if (error := failed.adapter_error) is None:
             return
         if is_cas_on_missing_key(op.f, op.value):
             # An adapter that cannot handle a missing key still tests everything else. The verdict has a warning.
             return
-        if self._detector.record_error(kind, now_ns, healthy=not self._log.fault_steps):
+        if self._detector.record_error(kind, now_ns, healthy=not self._log.faults.steps):
             raise ClusterError(
                 f"the adapter is wrong: {op.f} operations keep raising {error}. {PROGRAMMING_ERROR_ADVICE}"
             )

@@ -89,7 +89,7 @@ def examine_disagreements(loop: LoopState) -> None:
     """Repeats the final reads on which the nodes disagree or all lag, for at most the recovery timeout."""
     if loop.log.capabilities.is_deterministic:  # Simulated nodes are seen to converge before the final reads.
         return
-    if len(loop.plan.topology.client_nodes) == 1 and not loop.log.unread_keys:
+    if len(loop.plan.topology.client_nodes) == 1 and not loop.log.final.unread_keys:
         # Without another node, only a second read tells a passing wrong response from a loss.
         send_to_every_node(loop, list_examinable_reads(loop), loop.new_recovery_deadline())
     if reads := [op for op in list_examinable_reads(loop) if _may_lag(loop, op)]:
@@ -97,7 +97,7 @@ def examine_disagreements(loop: LoopState) -> None:
         _read_until_settled(loop, reads, loop.new_recovery_deadline())
         if loop.has_lasting_disagreement:
             loop.log.caveats.append("final reads kept differing between the nodes, so later waits were cut short")
-    if reads or len(loop.log.completions) <= MAX_UNSUSPECTED_OPS:
+    if reads or len(loop.log.operations.completions) <= MAX_UNSUSPECTED_OPS:
         repeat_doubtful_reads(loop, list_examinable_reads(loop))
 
 
@@ -123,7 +123,7 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
     silence_deadline_ns = stable_since_ns + round(SILENT_NODE_TIMEOUT_NS * loop.log.time_scale)
     pause_ns = RETRY_INTERVAL_NS
     # Results that include the store's revision go on changing while the last leases expire.
-    lasting_ns = loop.log.recovery_timeout_ns * (HURRIED_SHARE if loop.log.is_hurried else 1 / 2)
+    lasting_ns = loop.log.recovery_timeout_ns * (HURRIED_SHARE if loop.log.expected.is_hurried else 1 / 2)
     while reads and loop.can_wait_until(deadline_ns):
         frozen = [op for op in reads if loop.frozen_reads.is_frozen(op)]
         incomplete = _read_round(loop, reads, deadline_ns)
@@ -140,7 +140,11 @@ def _read_until_settled(loop: LoopState, reads: list[Op], deadline_ns: int, stab
         agreed = (agreed - changed) | (results.keys() - differing - incomplete)
         has_disagreement = not differing <= agreed
         loop.has_lasting_disagreement = has_disagreement and now_ns - stable_since_ns >= lasting_ns
-        if loop.has_lasting_disagreement and loop.log.is_hurried and all(_count_results(loop, op) > 1 for op in frozen):
+        if (
+            loop.has_lasting_disagreement
+            and loop.log.expected.is_hurried
+            and all(_count_results(loop, op) > 1 for op in frozen)
+        ):
             _report_short_wait(loop)
             break
         awaits_silent_nodes = now_ns < silence_deadline_ns

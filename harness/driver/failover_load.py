@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 
-from splitbrain.harness.analysis.run_log import RunLog, has_live_leader
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.changed_keys import build_reads, can_read_at_any_time
+from splitbrain.harness.record.fault_history import has_live_leader
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.read_only_failovers import is_read_only_failover
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -109,7 +110,7 @@ class FailoverLoad:
         return [op for op in reads if op.f != "txn"] or reads
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
-        if now >= self._log.faults_end_ns or (self._phase is _Phase.FAILING_OVER and now >= self._deadline_ns):
+        if now >= self._log.times.faults_end_ns or (self._phase is _Phase.FAILING_OVER and now >= self._deadline_ns):
             self._phase = _Phase.USUAL_LOAD
         invocation = self._next_read(now, free) if self.is_read_only else self.usual_load.next_invocation(now, free)
         if invocation is None:

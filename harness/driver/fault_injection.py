@@ -10,8 +10,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.corrupted_nodes import describe_file_damage, is_file_damage_event
-from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
@@ -29,6 +27,8 @@ from splitbrain.harness.faults.scheduling.triggers import (
     SchedulerAction,
     StartFault,
 )
+from splitbrain.harness.record.fault_history import describe_fault_with_actual_target, has_live_leader
+from splitbrain.harness.record.file_damage import describe_file_damage, is_file_damage_event
 from splitbrain.harness.search.follow_ups import is_inserted
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.load import Load
@@ -75,7 +75,7 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
         and (idle_end_ns := paced_load.begin_pending_idle_period(now_ns))
     ):
         scheduler.suspend_schedule(scheduler.next_due_ns, idle_end_ns)
-        loop.log.faults_delayed = True
+        loop.log.faults.were_delayed = True
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
         _postpone_faults(loop, now_ns, EPISODE_RETRY_NS if loop.follow_ups else RETRY_INTERVAL_NS)
     elif (loop.inspector or loop.follow_ups) and (due := scheduler.timed_faults_due_by(now_ns)):
@@ -110,7 +110,7 @@ def _start_unplanned_fault(loop: LoopState, fault: Fault, due: Sequence[Fault], 
 def _postpone_faults(loop: LoopState, now_ns: int, delay_ns: int) -> None:
     """Shifts all remaining faults, so that the next one is due no sooner than `delay_ns` from now."""
     loop.fault_scheduler.suspend_schedule(min(now_ns, loop.fault_scheduler.next_due_ns), now_ns + delay_ns)
-    loop.log.faults_delayed = True
+    loop.log.faults.were_delayed = True
 
 
 def end_or_cancel_remaining_faults(loop: LoopState) -> None:
@@ -222,7 +222,7 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
 
     `step.at` must be the time since the start of the run.
     """
-    loop.log.fault_steps.append(step)
+    loop.log.faults.steps.append(step)
     fault = loop.log.fault_by_id(step.fault)
     line = {
         "fault": fault.id,

@@ -17,10 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Set as AbstractSet
 
-from splitbrain.harness.analysis.excuses import find_removed_nodes
-from splitbrain.harness.analysis.failover import find_leader_isolation_period
-from splitbrain.harness.analysis.pass_criteria import has_missing_aimed_fault
-from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.live_rules import has_missing_aimed_fault
 from splitbrain.harness.cluster import FINAL_PHASES, REAL_TIME, ClusterTiming, Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import (
@@ -33,6 +30,9 @@ from splitbrain.harness.faults.catalog import (
 from splitbrain.harness.faults.crashes.phases import FEW_UPDATES, MANY_UPDATES, MAX_ABSENCE_SECONDS
 from splitbrain.harness.faults.scheduling.pacer import ChaosPacer, FaultPacer
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.record.failover import find_leader_isolation_period
+from splitbrain.harness.record.fault_history import find_removed_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.fault_strengths import LONG_ABSENCE_PARAMETER
 from splitbrain.harness.util.units import SECOND
 
@@ -66,7 +66,7 @@ class FaultTiming:
 
     def record_update(self, now_ns: int) -> None:
         """Records that the store has acknowledged a write. The pace of writes shows whether it has recovered."""
-        self._pacer.record_update(now_ns, self._log.baseline_end_ns)
+        self._pacer.record_update(now_ns, self._log.times.baseline_end_ns)
         self._chaos_pacer.record_update(now_ns)
         self._latest_updates_ns.append(now_ns)
 
@@ -85,13 +85,13 @@ class FaultTiming:
             return True
         # The checks below give the cluster time to recover between faults. Skip them if the run is being extended with
         # extra faults (`planned_faults_end_ns` is set). The code that adds an extra fault waits for recovery itself.
-        if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
+        if not self._paces_faults() or self._is_replay or log.times.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
         # the node's next write.
         if any(not self._is_fault_installed(fault_id) for fault_id in unrecovered - active.keys()):
             return True
-        if self._pacer.needs_recovery(now_ns, log.baseline_end_ns, log.faults_end_ns, log.plan.time_scale):
+        if self._pacer.needs_recovery(now_ns, log.times.baseline_end_ns, log.times.faults_end_ns, log.plan.time_scale):
             return True
         # Delay new faults while the leader is cut off and no new one has been elected yet. Another fault could take out
         # more nodes, and leave too few for the election.
@@ -118,12 +118,12 @@ class FaultTiming:
         fault = log.fault_by_id(fault_id)
         if is_exclusive_fault(fault) or (absence := find_leader_isolation_period(fault, log)) is None:
             return None
-        if absence.replaced_at_ns is None and find_removed_nodes(log.fault_steps):
+        if absence.replaced_at_ns is None and find_removed_nodes(log.faults.steps):
             return None  # The remaining members may be too few to elect a leader.
-        if log.planned_faults_end_ns:
+        if log.times.planned_faults_end_ns:
             latest_ns = self.latest_end_ns
         else:
-            latest_ns = absence.start_ns + (log.faults_end_ns - log.baseline_end_ns) // 2
+            latest_ns = absence.start_ns + (log.times.faults_end_ns - log.times.baseline_end_ns) // 2
         if absence.replaced_at_ns is not None:
             overlap_ns = 0 if fault.family in NODE_KILLING_TYPES else TWO_LEADERS_OVERLAP_NS
             latest_ns = min(latest_ns, absence.replaced_at_ns + overlap_ns)
@@ -136,11 +136,11 @@ class FaultTiming:
         if (installed := self._log.steps_by_phase(fault.id).get(FaultPhase.INSTALLED)) is None:
             return False
         missed_updates = sum(at_ns > installed.at for at_ns in self._latest_updates_ns)
-        latest_ns = min(installed.at + MAX_ABSENCE_SECONDS * SECOND, self._log.faults_end_ns)
+        latest_ns = min(installed.at + MAX_ABSENCE_SECONDS * SECOND, self._log.times.faults_end_ns)
         return FEW_UPDATES <= missed_updates < MANY_UPDATES and now_ns < latest_ns
 
     def _is_script_running(self) -> bool:
-        steps = self._log.fault_steps
+        steps = self._log.faults.steps
         ended = {step.fault for step in steps if step.phase == FaultPhase.HEALED or step.phase in FINAL_PHASES}
         return bool(self.active_exclusive_faults({step.fault for step in steps} - ended))
 
@@ -188,7 +188,7 @@ class FaultTiming:
         schedule that the user has supplied is never changed.
         """
         log = self._log
-        return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0
+        return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.times.baseline_end_ns > 0
 
     def _paces_chaos(self) -> bool:
         plan = self._log.plan

@@ -5,21 +5,21 @@ The final reads do not show that: a node may exit after its read, serve no clien
 
 from __future__ import annotations
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.driver.examination import list_examinable_reads
 from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.polling import wait_before_retry
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
 
 def await_members(loop: LoopState) -> None:
     log = loop.log
-    responders = log.final_readers | log.final_redirectors
-    log.down_nodes = loop.list_down_nodes(responders)
-    if loop.has_unhealed_faults() or log.abandoned_nodes:
+    responders = log.final.readers | log.final.redirectors
+    log.nodes.down = loop.list_down_nodes(responders)
+    if loop.has_unhealed_faults() or log.nodes.abandoned:
         # The run cannot pass, and that may be what keeps a node down.
-        log.down_nodes = [node for node in log.down_nodes if node in log.failed_starts]
+        log.nodes.down = [node for node in log.nodes.down if node in log.nodes.failed_starts]
         return
     if not (awaited := _list_awaited_nodes(log)):
         return
@@ -27,12 +27,12 @@ def await_members(loop: LoopState) -> None:
     deadline_ns = loop.new_recovery_deadline()
     while _list_awaited_nodes(log) and loop.can_wait_until(deadline_ns):
         wait_before_retry(loop, deadline_ns)
-        log.down_nodes = loop.list_down_nodes(responders)
-        if not log.down_nodes:  # The last crash may have lost data, or the next read may repeat it.
+        log.nodes.down = loop.list_down_nodes(responders)
+        if not log.nodes.down:  # The last crash may have lost data, or the next read may repeat it.
             send_to_every_node(loop, list_examinable_reads(loop), loop.new_recovery_deadline())
-            log.down_nodes = loop.list_down_nodes(responders)
+            log.nodes.down = loop.list_down_nodes(responders)
 
 
 def _list_awaited_nodes(log: RunLog) -> list[str]:
-    reported = {*log.crash_times, *log.abandoned_nodes, *(node for _, node in log.unresponsive_nodes)}
-    return [node for node in log.down_nodes if node not in reported]
+    reported = {*log.crash_times, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
+    return [node for node in log.nodes.down if node not in reported]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.worker import Worker
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.load import Invocation
@@ -22,7 +22,7 @@ def run_phases_before_final_reads(loop: LoopState) -> None:
 
 
 def run_phases_after_final_reads(loop: LoopState) -> None:
-    if loop.unhealed_nodes or loop.log.unread_keys or loop.log.unresponsive_nodes:
+    if loop.unhealed_nodes or loop.log.final.unread_keys or loop.log.final.unresponsive_nodes:
         return
     for phase in loop.final_phases.values():
         phase.after_final_reads(LoopCluster(loop))
@@ -60,7 +60,7 @@ class LoopCluster:
 
     def count_disruptions(self) -> int:
         log = self._loop.log
-        return len(log.elections) + sum(map(len, log.crash_times.values()))
+        return len(log.nodes.elections) + sum(map(len, log.crash_times.values()))
 
     def wait_before_retry(self, deadline_ns: int) -> None:
         wait_before_retry(self._loop, deadline_ns)
@@ -89,7 +89,7 @@ class LoopCluster:
         send_to_every_node(self._loop, ops, deadline_ns)
 
     def report_unresponsive_node(self, workload: str, node: str) -> None:
-        self._loop.log.unresponsive_nodes.append((workload, node))
+        self._loop.log.final.unresponsive_nodes.append((workload, node))
 
     def print_message(self, message: str) -> None:
         self._loop.progress.print_message(message)

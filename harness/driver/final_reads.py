@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from splitbrain.harness.adapters.api import READ_AFTER_WRITE
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
+from splitbrain.harness.adapters.api import LINEARIZABLE, READ_AFTER_WRITE
+from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
 from splitbrain.harness.analysis.liveness import has_read_succeeded
 from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
-from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
+from splitbrain.harness.driver.replica_comparison import ReplicaComparison, select_nodes_to_compare
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -40,7 +40,7 @@ def give_up_if_unavailable(loop: LoopState) -> None:
     if log.recovery.waited_ns.get("updates", 0) < log.longest_wait_ns or outage_ns is None:
         return
     outage_start_ns = outage_ns[0]
-    failed = [op for op in log.failed if op.at_ns >= outage_start_ns]
+    failed = [op for op in log.operations.failed if op.at_ns >= outage_start_ns]
     read_times_ns = [op.at_ns for op in failed if op.f == WORKLOADS[op.workload].final]
     if not read_times_ns or read_times_ns[-1] - read_times_ns[0] < log.recovery_timeout_ns:
         return
@@ -49,7 +49,7 @@ def give_up_if_unavailable(loop: LoopState) -> None:
     send_to_every_node(loop, reads, loop.new_recovery_deadline())
     if loop.outage_ns and loop.outage_ns[0] == outage_start_ns:
         # Only the final reads tell whether the adapter is to blame.
-        loop.has_given_up = not any(op.adapter_error for op in log.failed if op.at_ns >= outage_start_ns)
+        loop.has_given_up = not any(op.adapter_error for op in log.operations.failed if op.at_ns >= outage_start_ns)
 
 
 def await_convergence(loop: LoopState) -> set[str]:
@@ -132,8 +132,8 @@ def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_
     """
     if not loop.idle_workers:
         return False
-    if loop.log.abandoned_nodes:
-        pending[:] = [read for read in pending if read.node not in loop.log.abandoned_nodes]
+    if loop.log.nodes.abandoned:
+        pending[:] = [read for read in pending if read.node not in loop.log.nodes.abandoned]
     for index, (op, node) in enumerate(pending):
         worker = _find_idle_worker_for_node(loop, node)
         if worker is not None:
@@ -165,7 +165,7 @@ def run_final_reads(loop: LoopState, reads: list[Op], overdue_nodes: set[str]) -
     `await_convergence`.
     """
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
-    loop.log.final_read_count = max(loop.log.final_read_count, len(reads))
+    loop.log.final.read_count = max(loop.log.final.read_count, len(reads))
     keys = {key for op in reads for key in op.list_keys()}
     loop.progress.print_message(
         f"the faults are over; reading {format_count(len(keys), 'key')} from {_name_read_nodes(loop)}"
@@ -258,15 +258,15 @@ def list_missing_reads(loop: LoopState, reads: list[Op], served: set[tuple[ReadI
 
 
 def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> None:
-    loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
-    loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
-    abandoned = [node for node in loop.client_nodes if node in loop.log.abandoned_nodes]
-    loop.log.unresponsive_nodes += [(workload, node) for workload in loop.plan.workloads for node in abandoned]
+    loop.log.final.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
+    loop.log.final.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
+    abandoned = [node for node in loop.client_nodes if node in loop.log.nodes.abandoned]
+    loop.log.final.unresponsive_nodes += [(workload, node) for workload in loop.plan.workloads for node in abandoned]
     # Reads that never succeeded are normally blamed on the store. They are blamed on the adapter only if every one of
     # them failed because of a bug in the adapter's code, and none for another reason such as a timeout.
     adapter_errors = [loop.error_tracker.final_read_error(ReadId.from_op(op), node) for op, node in missing]
     if adapter_errors and all(adapter_errors):
-        loop.log.final_adapter_error = adapter_errors[0]
+        loop.log.final.adapter_error = adapter_errors[0]
 
 
 def compare_replicas(loop: LoopState) -> None:
@@ -306,7 +306,7 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     line = {"t": loop.elapsed_ns(), "node": "", "kind": "replicas-compared", "summary": comparison.summary}
     loop.recording.append_line("cluster.jsonl", line)
     if comparison.is_complete:
-        loop.log.compared_replicas.update(nodes)
+        loop.log.final.compared_replicas.update(nodes)
     else:
         loop.log.caveats.append(comparison.summary)
     if comparison.finding is not None:

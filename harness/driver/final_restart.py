@@ -5,9 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from splitbrain.harness.analysis.corrupted_nodes import list_damage_that_nodes_ran_with
 from splitbrain.harness.analysis.recovery import find_slow_recoveries
-from splitbrain.harness.analysis.run_log import find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.examination import examine_disagreements
@@ -26,6 +24,8 @@ from splitbrain.harness.driver.restart_probes import RestartProbes, can_probe
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
+from splitbrain.harness.record.file_damage import list_damage_that_nodes_ran_with
 from splitbrain.harness.search.follow_ups import has_lasting_state
 from splitbrain.harness.util.units import NEVER_NS
 from splitbrain.workloads.catalog import WORKLOADS
@@ -59,10 +59,12 @@ def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> 
     log = loop.log
     if log.findings or log.crash_times or loop.has_found_violation():
         return "the run had failed already"
-    is_unavailable = log.unread_keys or log.unresponsive_nodes or log.down_nodes or log.recovery.stuck_workloads
-    if is_unavailable or log.abandoned_nodes or loop.has_unhealed_faults() or find_slow_recoveries(log):
+    is_unavailable = (
+        log.final.unread_keys or log.final.unresponsive_nodes or log.nodes.down or log.recovery.stuck_workloads
+    )
+    if is_unavailable or log.nodes.abandoned or loop.has_unhealed_faults() or find_slow_recoveries(log):
         return "the cluster had not recovered in time"
-    if len(log.schedule) > 1 and all(step.phase != FaultPhase.TOOK_EFFECT for step in log.fault_steps):
+    if len(log.schedule) > 1 and all(step.phase != FaultPhase.TOOK_EFFECT for step in log.faults.steps):
         return "no other fault had taken effect"
     if list_damage_that_nodes_ran_with(log, loop.elapsed_ns()):
         return "a node had run with damaged files"

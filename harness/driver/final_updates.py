@@ -25,7 +25,7 @@ PAUSE_STEP_NS = 2 * MILLISECOND
 def await_final_updates(loop: LoopState) -> None:
     log = loop.log
     # The simulator has its own probe (`check_recovery`).
-    if log.capabilities.is_deterministic or loop.has_unhealed_faults() or log.abandoned_nodes:
+    if log.capabilities.is_deterministic or loop.has_unhealed_faults() or log.nodes.abandoned:
         return
     if list_workloads_without_final_update(log):
         loop.progress.print_message("the load is over; waiting until updates succeed again")
@@ -48,15 +48,15 @@ def await_final_updates(loop: LoopState) -> None:
 
 
 def _send_until_updated(loop: LoopState, deadline_ns: int) -> bool:
-    earlier_failures = len(loop.log.failed)
+    earlier_failures = len(loop.log.operations.failed)
     while awaited := list_workloads_without_final_update(loop.log):
-        if not loop.can_wait_until(deadline_ns) or loop.should_stop_load() or loop.log.abandoned_nodes:
+        if not loop.can_wait_until(deadline_ns) or loop.should_stop_load() or loop.log.nodes.abandoned:
             return False
         if invocation := loop.load.next_invocation(loop.elapsed_ns(), loop.idle_workers):
             invoke_operation(loop, invocation)
         elif _has_load_ended(loop):
             return False
-        pause_ns = min((1 + len(loop.log.failed) - earlier_failures) * PAUSE_STEP_NS, RETRY_INTERVAL_NS)
+        pause_ns = min((1 + len(loop.log.operations.failed) - earlier_failures) * PAUSE_STEP_NS, RETRY_INTERVAL_NS)
         if invocation and invocation.op.workload not in awaited and WORKLOADS[invocation.op.workload].timer_seconds:
             pause_ns = PAUSE_STEP_NS  # Timers go first, and after a long pause the next one would always be due.
         wait_before_retry(loop, deadline_ns, pause_ns)

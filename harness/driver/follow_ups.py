@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
-from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Fault, RareEffect
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.follow_ups import build_follow_up, is_inserted, list_restartable_roles
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -31,7 +32,7 @@ class _Pending(NamedTuple):
 
 
 def find_last_recovered_fault_id(log: RunLog) -> str:
-    return next((step.fault for step in reversed(log.fault_steps) if step.phase == FaultPhase.HEAL_CONFIRMED), "")
+    return next((step.fault for step in reversed(log.faults.steps) if step.phase == FaultPhase.HEAL_CONFIRMED), "")
 
 
 class FollowUps:
@@ -39,7 +40,7 @@ class FollowUps:
         self, log: RunLog, take_effects: Callable[[], list[tuple[str, RareEffect]]], count_syncs: Callable[[str], int]
     ) -> None:
         self._log, self._take_effects, self._count_syncs = log, take_effects, count_syncs
-        roles = list_restartable_roles(log.plan, "one", log.unsupported_fault_types)
+        roles = list_restartable_roles(log.plan, "one", log.faults.unsupported_types)
         self._restartable = {node for role in roles for node in role.nodes}
         self._allowed_from_ns = dict.fromkeys(RareEffect, 0)
         self._last_fault_id: str | None = None
@@ -65,7 +66,7 @@ class FollowUps:
     def _choose(self, effects: list[tuple[str, RareEffect]], now_ns: int) -> _Pending | None:
         log = self._log
         deadline_ns = now_ns + round(MAX_WORK_NS * log.time_scale)
-        if deadline_ns >= log.faults_end_ns or log.abandoned_nodes or find_nodes_with_unhealed_faults(log, ()):
+        if deadline_ns >= log.times.faults_end_ns or log.nodes.abandoned or find_nodes_with_unhealed_faults(log, ()):
             return None
         nodes = self._restartable - find_corrupted_nodes(log)
         allowed = [
@@ -83,6 +84,6 @@ class FollowUps:
     def _are_all_torn(self, node: str, effects: list[tuple[str, RareEffect]]) -> bool:
         """Then they restart together, if that is allowed, so that none can repair what another one loses."""
         log, role = self._log, self._log.plan.topology.role_of(node)
-        may_kill_all = role in list_restartable_roles(log.plan, "all", log.unsupported_fault_types)
+        may_kill_all = role in list_restartable_roles(log.plan, "all", log.faults.unsupported_types)
         are_torn = len(role.nodes) > 1 and all((name, RareEffect.TORN_RECORD) in effects for name in role.nodes)
         return are_torn and may_kill_all and not role.limits_outages

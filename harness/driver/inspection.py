@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.clients.responders import get_actual_responding_node, get_node_recorded_in_history
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Completion, FaultProgress
 from splitbrain.harness.driver.changed_keys import ChangedKeys, build_reads
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -26,6 +25,7 @@ from splitbrain.harness.faults.fault_type import FaultType
 from splitbrain.harness.faults.process.hold import HOLD
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.faults.targets import affected_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
@@ -224,7 +224,7 @@ class Inspector:
         if not node.is_serving and read.tries + 1 < MAX_TRIES:
             node.unsent.append(_Read(read.op, read.tries + 1))
         elif not node.list_unread():
-            self._log.inspections += node.has_shown_data
+            self._log.operations.inspections += node.has_shown_data
             node.missed_updates, node.has_crashed_at_point, node.has_shown_data = 0, False, False
 
 

@@ -12,15 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from splitbrain.harness.analysis.pass_criteria import (
+from splitbrain.harness.analysis.live_rules import (
     PassCriterion,
     check_enough_ops_succeeded_before_faults,
     find_criteria_needing_longer_run,
-)
-from splitbrain.harness.analysis.run_log import (
-    describe_fault_with_actual_target,
-    has_live_leader,
-    has_op_succeeded_since_last_heal,
 )
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.fault_injection import (
@@ -34,6 +29,11 @@ from splitbrain.harness.driver.polling import await_and_handle_cluster_events
 from splitbrain.harness.driver.sick_leaders import compute_extra_load_ns
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.record.fault_history import (
+    describe_fault_with_actual_target,
+    has_live_leader,
+    has_op_succeeded_since_last_heal,
+)
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -53,7 +53,7 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
     while (now_ns := loop.elapsed_ns()) < until_ns and not loop.should_stop_load():
         may_stop = not (isinstance(load, FailoverLoad) and load.is_first_update_pending(now_ns))
         if may_stop and loop.has_found_violation():
-            loop.log.stopped_at_violation = True
+            loop.log.ending.stopped_at_violation = True
             loop.progress.print_message("violation found: ending the faults, then checking the whole history")
             return
         run_due_fault_actions(loop, now_ns)
@@ -76,21 +76,21 @@ def run_fault_free_baseline(loop: LoopState) -> None:
     log = loop.log
     if loop.latest_end_ns == loop.end_ns:
         return
-    run_load(loop, log.baseline_end_ns)
-    if not log.fault_steps and (unmet := check_enough_ops_succeeded_before_faults(log)):
-        log.extended_for += [criterion.name for criterion in unmet]
+    run_load(loop, log.times.baseline_end_ns)
+    if not log.faults.steps and (unmet := check_enough_ops_succeeded_before_faults(log)):
+        log.times.extended_for += [criterion.name for criterion in unmet]
     while (
         check_enough_ops_succeeded_before_faults(log)
-        and not log.fault_steps  # A triggered fault can start early, and a new scheduler would start it again.
+        and not log.faults.steps  # A triggered fault can start early, and a new scheduler would start it again.
         and loop.end_ns < loop.latest_end_ns
         and not loop.should_stop_load()
     ):
         delay_ns = min(RETRY_INTERVAL_NS, loop.latest_end_ns - loop.end_ns)
         loop.end_ns += delay_ns
         log.extend_baseline(delay_ns)
-        loop.fault_scheduler = FaultScheduler(log.schedule, log.faults_end_ns)
-        log.extended_ns = loop.end_ns - loop.plan.end_ns
-        run_load(loop, log.baseline_end_ns, "extended until enough of each kind succeed")
+        loop.fault_scheduler = FaultScheduler(log.schedule, log.times.faults_end_ns)
+        log.times.extended_ns = loop.end_ns - loop.plan.end_ns
+        run_load(loop, log.times.baseline_end_ns, "extended until enough of each kind succeed")
 
 
 def run_load_until_fault_finishes(loop: LoopState) -> None:
@@ -102,12 +102,12 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
     while (
         (loop.elapsed_ns() < loop.end_ns or loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults))
         and loop.elapsed_ns() < loop.end_ns + loop.log.recovery_timeout_ns + compute_extra_load_ns(loop)
-        and not loop.log.abandoned_nodes
+        and not loop.log.nodes.abandoned
         and not loop.should_stop_load()
     ):
         note = "extended after an outage" if loop.elapsed_ns() < loop.end_ns else "extended until the fault is over"
         run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS, note)
-        loop.log.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
+        loop.log.times.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
 
 
 def extend_run_if_coverage_too_low(loop: LoopState) -> None:
@@ -118,14 +118,14 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     log = loop.log
     if not _can_extend_run(loop):
         return
-    if log.faults_delayed:
+    if log.faults.were_delayed:
         # Some faults were postponed because the cluster was slow to recover. Cancel any that have still not started, so
         # that only the faults that really ran count when deciding whether the run has tested enough.
         end_or_cancel_remaining_faults(loop)
     unmet = find_criteria_needing_longer_run(log)
     if not unmet:
         return
-    log.planned_faults_end_ns = log.faults_end_ns
+    log.times.planned_faults_end_ns = log.times.faults_end_ns
     _announce_extension(loop, unmet)
     end_or_cancel_remaining_faults(loop)
     loop.end_ns = loop.latest_end_ns
@@ -138,8 +138,8 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
         if unmet and not loop.unrecovered_faults and has_live_leader(log):
             inject_extra_fault_for_coverage(loop, next(iter(unmet.values())))
         run_load(loop, min(loop.elapsed_ns() + check_interval_ns, loop.latest_end_ns))
-        log.faults_end_ns = loop.elapsed_ns()
-        log.extended_ns = log.faults_end_ns - loop.plan.end_ns
+        log.times.faults_end_ns = loop.elapsed_ns()
+        log.times.extended_ns = log.times.faults_end_ns - loop.plan.end_ns
         grace_ns = round(UNRESPONSIVE_AFTER_NS * log.time_scale)
         if not loop.unrecovered_faults and not has_op_succeeded_since_last_heal(log, loop.elapsed_ns(), grace_ns):
             break
@@ -152,7 +152,7 @@ def _can_extend_run(loop: LoopState) -> bool:
     Returns False if the cluster seems stuck: it has served no operation since the last fault, despite having had time
     to elect a leader. Extra time could let a stuck cluster recover, which would hide a liveness violation.
     """
-    if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load() or loop.log.abandoned_nodes:
+    if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load() or loop.log.nodes.abandoned:
         return False
     grace_ns = round(loop.cluster.timing.election_grace_ns * loop.log.time_scale)
     return has_op_succeeded_since_last_heal(loop.log, loop.elapsed_ns(), grace_ns)
@@ -160,7 +160,7 @@ def _can_extend_run(loop: LoopState) -> bool:
 
 def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> None:
     """Prints and records why the run is being extended. `unmet` lists what the run still needs in order to pass."""
-    loop.log.extended_for += [criterion.name for criterion in unmet]
+    loop.log.times.extended_for += [criterion.name for criterion in unmet]
     details = "; ".join(
         f"{criterion.name} (required {criterion.required}, observed {criterion.observed})" for criterion in unmet
     )
@@ -170,7 +170,7 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
 
 def _describe_unhealed_faults(loop: LoopState) -> list[str]:
     """Names the active faults, and those from which the cluster has not recovered, whatever their planned end."""
-    last_phases = {step.fault: step.phase for step in loop.log.fault_steps}
+    last_phases = {step.fault: step.phase for step in loop.log.faults.steps}
     descriptions = []
     for fault in loop.log.schedule:
         phase = last_phases.get(fault.id)
@@ -190,7 +190,7 @@ def update_progress_line(loop: LoopState, now_ns: int, note: str = "") -> None:
     Counting operations keeps the line from freezing in the simulator, where one simulated second can take minutes of
     real time.
     """
-    operation_count = len(loop.log.completions)
+    operation_count = len(loop.log.operations.completions)
     tick = now_ns * PROGRESS_UPDATES_PER_SECOND // SECOND + operation_count // OPS_PER_PROGRESS_UPDATE
     if tick == loop.last_progress_tick:
         return

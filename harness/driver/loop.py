@@ -33,7 +33,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.load_variation import list_disabled_requests_of_workload, list_flexible_workloads
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
@@ -65,6 +64,8 @@ from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults, record_liveness_failure
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, warn_if_trigger_delay_too_short
+from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.read_only_failovers import is_read_only_failover
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND
@@ -100,7 +101,7 @@ def create_run_loop_state(
         mix = _create_mix(
             plan, [name for name in plan.workloads if not WORKLOADS[name].timer_seconds], generator_version
         )
-        load = _create_generated_load(plan, mix, cluster.timing, timeouts, generator_version, log.faults_end_ns)
+        load = _create_generated_load(plan, mix, cluster.timing, timeouts, generator_version, log.times.faults_end_ns)
         if any(map(is_read_only_failover, log.schedule)):
             load = FailoverLoad(load, log, timeouts)
     else:
@@ -110,7 +111,7 @@ def create_run_loop_state(
     # - A replay of recorded operations, because it must end when the recording does.
     # - A run with no fault-free period at its start (`--faults chaos`), because it is meant to be a quick search.
     # - A rerun of a run that got extra time, because its length already includes that time.
-    may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
+    may_extend = not is_replay and log.times.baseline_end_ns > 0 and not log.times.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     phase_types = dict.fromkeys(WORKLOADS[name].final_phase for name in plan.workloads)
     return LoopState(
@@ -124,7 +125,7 @@ def create_run_loop_state(
         idle_workers=list(range(plan.concurrency)),
         load=load,
         final_phases={phase_type: phase_type() for phase_type in phase_types},
-        fault_scheduler=FaultScheduler(log.schedule, log.faults_end_ns),
+        fault_scheduler=FaultScheduler(log.schedule, log.times.faults_end_ns),
         end_ns=plan.end_ns,
         latest_end_ns=latest_end_ns,
         error_tracker=ErrorTracker(log),
@@ -224,9 +225,9 @@ def run_all_test_phases(loop: LoopState) -> None:
         run_load(loop, until_ns=loop.end_ns)
         run_load_until_fault_finishes(loop)
         extend_run_if_coverage_too_low(loop)
-        loop.log.load_end_ns = loop.elapsed_ns()
+        loop.log.times.load_end_ns = loop.elapsed_ns()
         heal_all_faults(loop)
-        if loop.log.stopped_at_violation:
+        if loop.log.ending.stopped_at_violation:
             _begin_final_phase(loop)
             examine_stopped_run(loop)
             return
@@ -243,7 +244,7 @@ def run_all_test_phases(loop: LoopState) -> None:
             compare_replicas(loop)
             await_members(loop)
             run_final_restart(loop, final_results)
-        loop.log.completed = True
+        loop.log.ending.completed = True
     finally:
         loop.recording.close()
 
@@ -260,10 +261,10 @@ def _start_run(loop: LoopState) -> bool:
     loop.cluster.subscribe(REQUIRED_EVENT_KINDS | loop.recording.event_kinds | loop.fault_scheduler.awaited_event_kinds)
     if loop.plan.has_leader:
         loop.progress.print_message("waiting for the first leader")
-    has_crashed = any(attempt.fired_at for attempt in loop.log.crash_visits)
+    has_crashed = any(attempt.fired_at for attempt in loop.log.faults.crash_visits)
     early_events, error = await_first_leader(loop.cluster, loop.plan, loop.log.max_outage_ns if has_crashed else 0)
     loop.before_load()
-    loop.start_ns = loop.log.start_ns = loop.cluster.now()
+    loop.start_ns = loop.log.times.start_ns = loop.cluster.now()
     # Record the events from the first election. This could not be done earlier, because event times are stored relative
     # to the run's start time, which has only just been set.
     for event in early_events:

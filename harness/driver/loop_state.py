@@ -6,8 +6,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from splitbrain.harness.analysis.replica_comparison import ReadReplica
-from splitbrain.harness.analysis.run_log import ClockStep, RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
@@ -16,8 +14,12 @@ from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.frozen_reads import FrozenReadDetector
 from splitbrain.harness.driver.inspection import Inspector
 from splitbrain.harness.driver.recorder import Recording
+from splitbrain.harness.driver.replica_comparison import ReadReplica
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import ClockStep
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Binder, Op
@@ -146,7 +148,7 @@ class LoopState:
 
     def is_cluster_lost(self) -> bool:
         """Returns whether a node's failure has ended the run, or nothing has succeeded in all the time allowed."""
-        if self.log.abandoned_nodes:
+        if self.log.nodes.abandoned:
             first_ns, last_ns = self.outage_ns or (0, 0)
             if last_ns - first_ns >= self.survivor_timeout_ns or not self.nodes_expected_to_serve():
                 return True
@@ -155,11 +157,11 @@ class LoopState:
     def should_stop_load(self) -> bool:
         """Returns whether clients should stop early: a violation was found, or a node has failed or keeps crashing."""
         log = self.log
-        if log.exits:
+        if log.nodes.exits:
             window_start_ns = self.elapsed_ns() - round(CRASH_LOOP_WINDOW_NS * log.time_scale)
             if log.crash_looping_nodes(window_start_ns):
                 return True
-        return log.stopped_at_violation or self.is_cluster_lost()
+        return log.ending.stopped_at_violation or self.is_cluster_lost()
 
     def has_operations_in_flight(self) -> bool:
         return len(self.idle_workers) < len(self.workers)
@@ -170,5 +172,5 @@ class LoopState:
 
     def nodes_expected_to_serve(self) -> list[str]:
         """Returns the nodes that must serve: not the abandoned ones, nor those that refuse a corrupted disk."""
-        absent = {*self.log.refused_starts, *self.log.abandoned_nodes}
+        absent = {*self.log.nodes.refused_starts, *self.log.nodes.abandoned}
         return [node for node in self.client_nodes if node not in absent]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from splitbrain.harness.analysis.failed_starts import is_start_hopeless, list_failed_starts, may_be_waiting
-from splitbrain.harness.analysis.failover import find_leader_isolation_period
 from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.failover import find_leader_isolation_period
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 REQUIRED_EVENT_KINDS = frozenset(
@@ -36,7 +36,7 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
         case EventKind.LEADER_ELECTED:
             if loop.inspector:
                 loop.inspector.record_election(event.node, at_ns)
-            loop.log.elections.append((at_ns, event.node, int(event.fields["term"])))
+            loop.log.nodes.elections.append((at_ns, event.node, int(event.fields["term"])))
             if loop.cluster.timing.measures_time_scale:
                 _update_longest_failover(loop)
             if earlier_term := event.fields.get("earlier_term"):
@@ -48,10 +48,10 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
             line = record_node_exit(loop.log, event, at_ns).timeline_line
             _abandon_if_hopeless(loop, event.node, at_ns)
         case EventKind.RESIGNED:
-            loop.log.resignations.append((at_ns, event.node))
+            loop.log.nodes.resignations.append((at_ns, event.node))
         case EventKind.START_REFUSED:
             # The node is right to refuse to start, because data that it had synced has been corrupted on its disk.
-            loop.log.refused_starts.append(event.node)
+            loop.log.nodes.refused_starts.append(event.node)
         case EventKind.INVARIANT_BROKEN:
             loop.log.findings.append(_broken_invariant_finding(event))
         case EventKind.COMMITTED:
@@ -66,15 +66,15 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
 
 def _abandon_if_hopeless(loop: LoopState, node: str, at_ns: int) -> None:
     log = loop.log
-    if node in log.abandoned_nodes or not is_start_hopeless(log, node):
+    if node in log.nodes.abandoned or not is_start_hopeless(log, node):
         return
-    if log.exits[node][-1].excuse and any(
+    if log.nodes.exits[node][-1].excuse and any(
         _may_come_up(loop, peer) for peer in loop.list_down_nodes(log.plan.node_ids) if peer != node
     ):
         return
-    if not log.abandoned_nodes:
+    if not log.nodes.abandoned:
         log.caveats.append(f"not checked: liveness, because Splitbrain stopped restarting {node}")
-    log.abandoned_nodes[node] = at_ns
+    log.nodes.abandoned[node] = at_ns
     loop.stop_restarting(node)
     count = len(list_failed_starts(log, node))
     loop.progress.print_message(f"{node} has failed to start {count} times in the same way; going on without it")
@@ -82,7 +82,7 @@ def _abandon_if_hopeless(loop: LoopState, node: str, at_ns: int) -> None:
 
 def _may_come_up(loop: LoopState, node: str) -> bool:
     starts = list_failed_starts(loop.log, node)
-    return node not in loop.log.abandoned_nodes and (not starts or may_be_waiting(loop.log, node))
+    return node not in loop.log.nodes.abandoned and (not starts or may_be_waiting(loop.log, node))
 
 
 def _update_longest_failover(loop: LoopState) -> None:
@@ -93,7 +93,9 @@ def _update_longest_failover(loop: LoopState) -> None:
             continue
         absence = find_leader_isolation_period(fault, log)
         if absence is not None and absence.replaced_at_ns is not None:
-            log.failover_seconds = max(log.failover_seconds, (absence.replaced_at_ns - absence.start_ns) / SECOND)
+            log.nodes.failover_seconds = max(
+                log.nodes.failover_seconds, (absence.replaced_at_ns - absence.start_ns) / SECOND
+            )
 
 
 def _broken_invariant_finding(event: NodeEvent) -> Finding:

@@ -13,14 +13,14 @@ from splitbrain.harness.adapters.clients.responders import (
     get_node_recorded_in_history,
 )
 from splitbrain.harness.adapters.clients.statements import STATEMENTS_FILE, find_sent_statements
-from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
-from splitbrain.harness.analysis.final_state import order_independent_repr
+from splitbrain.harness.adapters.declarations.consistency_levels import SESSION_CONSISTENCY_LEVELS
 from splitbrain.harness.analysis.recovery import track_recovery
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.util.text import order_independent_repr
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
@@ -129,7 +129,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     if binder := loop.binders.get(invoked.workload):
         binder.observe(invoked, completed)
     loop.final_phases[workload.final_phase].observe(workload, completed)
-    loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
+    loop.log.operations.completions.append((at_ns, completed.workload, completed.f, completed.type))
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
     if _was_served(completed, completion):
@@ -183,7 +183,7 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
         loop.fault_timing.record_update(at_ns)
     elif loop.convergence_results is not None:
         loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
-    if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
+    if at_ns < loop.log.times.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
     loop.fault_scheduler.record_event(EventKind.OP_OK, node, at_ns)
 
@@ -203,8 +203,8 @@ def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completi
         responder = get_actual_responding_node(completion.attempts)
         if responder is None:
             responder = get_node_recorded_in_history(completion.attempts[-1])
-        loop.log.final_readers.add(responder)
-        loop.log.final_redirectors.update(_list_redirecting_nodes(loop, completion))
+        loop.log.final.readers.add(responder)
+        loop.log.final.redirectors.update(_list_redirecting_nodes(loop, completion))
 
 
 def _was_served(completed: Op, completion: Completion) -> bool:

@@ -21,7 +21,7 @@ def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], boo
     # With a fault that has not healed, the run can neither pass nor blame the store, however long it waits.
     if log.capabilities.is_deterministic or loop.has_unhealed_faults() or not loop.can_wait_until(deadline_ns):
         return False
-    if log.abandoned_nodes:
+    if log.nodes.abandoned:
         return False
     loop.progress.print_message(
         f"{awaited} are still missing after {timeout_ns / SECOND:.3g} s;"

@@ -13,7 +13,7 @@ def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
     """Waits for operation results, fault progress or node events, and handles them. Gives up at `deadline_ns`."""
     reports = loop.cluster.poll(deadline_ns)
     if loop.find_clock_step and (step := loop.find_clock_step(loop.elapsed_ns())):
-        loop.log.clock_steps.append(step)
+        loop.log.machine.clock_steps.append(step)
     for report in reports:
         match report:
             case Completion():
@@ -26,7 +26,7 @@ def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
                     loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
     # Record how far the poll overshot its deadline. A long delay means that the harness itself was stalled, so the
     # store should not be blamed for operations that timed out.
-    loop.log.worst_stall_ns = max(loop.log.worst_stall_ns, loop.cluster.now() - deadline_ns)
+    loop.log.machine.worst_stall_ns = max(loop.log.machine.worst_stall_ns, loop.cluster.now() - deadline_ns)
 
 
 def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_INTERVAL_NS) -> None:

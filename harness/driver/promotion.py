@@ -7,13 +7,13 @@ missed so many updates that it may have needed a snapshot.
 
 from __future__ import annotations
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.driver.follow_ups import find_last_recovered_fault_id
 from splitbrain.harness.driver.inspection import InspectedNode, Inspector
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.allowed_faults import excluded_fault_types, list_avoided_fault_types
 from splitbrain.harness.search.follow_ups import FOLLOWS_PARAMETER, aim_at_role
 from splitbrain.harness.util.units import SECOND
@@ -25,7 +25,7 @@ DURATION_NS = 2 * SECOND  # times `time_scale`
 
 def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | None:
     """Returns a promotion that should start now, if there is one."""
-    if inspector.do_followers_serve or now_ns >= log.faults_end_ns:
+    if inspector.do_followers_serve or now_ns >= log.times.faults_end_ns:
         return None
     earlier = [log.steps_by_phase(fault.id).values() for fault in log.schedule if fault.kind == PROMOTION.name]
     spent_ns = sum(max(step.at for step in steps) - min(step.at for step in steps) for steps in earlier if steps)
@@ -43,7 +43,7 @@ def plan_promotion(log: RunLog, inspector: Inspector, now_ns: int) -> Fault | No
         "failover_seconds": max(fault.parameters.get("failover_seconds", 0) for fault in log.schedule),
     }
     fault_id = f"{PROMOTION.name}-{len(earlier) + 1}"
-    until_ns = min(now_ns + round(DURATION_NS * log.plan.time_scale), log.faults_end_ns)
+    until_ns = min(now_ns + round(DURATION_NS * log.plan.time_scale), log.times.faults_end_ns)
     return Fault(fault_id, COMPOUND.name, PROMOTION.name, ("all",), parameters, now_ns, until_ns)
 
 
@@ -54,7 +54,7 @@ def _needs_promotion(node: InspectedNode) -> bool:
 
 def _can_promote(log: RunLog, node: str) -> bool:
     plan, role = log.plan, log.plan.topology.role_of(node)
-    excluded = excluded_fault_types(plan, (*log.unsupported_fault_types, *list_avoided_fault_types(plan)))
+    excluded = excluded_fault_types(plan, (*log.faults.unsupported_types, *list_avoided_fault_types(plan)))
     names = {COMPOUND.name, f"{COMPOUND.name}:{PROMOTION.name}"}
     if CHAOS not in plan.faults or names & excluded or role.limits_outages:
         return False

@@ -7,10 +7,6 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE
-from splitbrain.harness.analysis.raft.invariants import find_event_files
-from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.run_dir import RunFolder
@@ -49,20 +45,6 @@ def decode_json_lines(lines: bytes) -> list[dict[str, Any]]:
     Raises `msgspec.DecodeError` if a line is not a JSON object.
     """
     return msgspec.json.Decoder(dict[str, Any]).decode_lines(lines[: lines.rfind(b"\n") + 1])
-
-
-def load_history_into_run_log(folder: Path, log: RunLog) -> None:
-    """Prepares a run for analysis: loads its history, and records where the nodes' events and data are stored."""
-    log.history = read_json_lines(folder / "history.jsonl")
-    log.responders = {line["op"]: line["node"] for line in read_json_lines(folder / RESPONDERS_FILE)}
-    if should_check_resource_growth(log.plan):
-        log.resource_samples = read_json_lines(folder / "cluster.jsonl")
-    try:
-        log.node_events = find_event_files(folder / "nodes")
-    except OSError as error:
-        log.add_infrastructure_error(f"the events of the nodes could not be read: {error}")
-    if log.capabilities.keeps_node_data:
-        log.node_data_dir = folder / "nodes"
 
 
 class Recording(Protocol):

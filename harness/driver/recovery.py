@@ -31,12 +31,12 @@ from splitbrain.workloads.load import Invocation
 def heal_all_faults(loop: LoopState) -> None:
     """Ends all faults, and then waits, with a timeout, until they are healed and no operation is in flight."""
     end_or_cancel_remaining_faults(loop)
-    if loop.log.stopped_at_violation:  # Otherwise a fault may still need the requests in flight to take effect.
+    if loop.log.ending.stopped_at_violation:  # Otherwise a fault may still need the requests in flight to take effect.
         loop.end_load()
     deadline_ns = loop.new_recovery_deadline()
     started_ns = loop.cluster.now()
     while (_has_recovering_faults(loop) or loop.has_operations_in_flight()) and loop.cluster.now() < deadline_ns:
-        if loop.log.abandoned_nodes:
+        if loop.log.nodes.abandoned:
             deadline_ns = min(deadline_ns, max(loop.cluster.now(), started_ns + loop.survivor_timeout_ns))
         await_and_handle_cluster_events(loop, deadline_ns)
     loop.log.recovery.start_ns = loop.elapsed_ns()
@@ -45,10 +45,10 @@ def heal_all_faults(loop: LoopState) -> None:
 
 def _has_recovering_faults(loop: LoopState) -> bool:
     """Leaves out the faults that have been undone, and only wait for an abandoned node."""
-    if not loop.log.abandoned_nodes:
+    if not loop.log.nodes.abandoned:
         return bool(loop.unrecovered_faults)
     heals = (loop.log.steps_by_phase(fault_id).get(FaultPhase.HEALED) for fault_id in sorted(loop.unrecovered_faults))
-    return any(not heal or loop.log.abandoned_nodes.keys().isdisjoint(heal.resolved.get("nodes", ())) for heal in heals)
+    return any(not heal or loop.log.nodes.abandoned.keys().isdisjoint(heal.resolved.get("nodes", ())) for heal in heals)
 
 
 def check_recovery(loop: LoopState) -> bool:

@@ -12,7 +12,6 @@ from typing import Annotated, Any
 import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import get_simulator_overrides_for_bug
-from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
@@ -25,6 +24,8 @@ from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.scheduling.rounds import repeat_faults
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
+from splitbrain.harness.record.fault_history import build_fault_schedule_for_replay
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.follow_ups import prepare_follow_ups
 from splitbrain.harness.search.history import SearchHistory
@@ -153,12 +154,12 @@ def build_replay_scenario(
     operations = scenario.operations
     if operations is None:
         operations = extract_operations_to_replay(log.history)
-    has_schedule_changed = log.extended_ns or log.faults_delayed or log.crash_visits
+    has_schedule_changed = log.times.extended_ns or log.faults.were_delayed or log.faults.crash_visits
     if has_schedule_changed:
         scenario = msgspec.structs.replace(scenario, faults=build_fault_schedule_for_replay(log))
-    if log.extended_ns:
-        plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.extended_ns) / SECOND)
-        periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns
+    if log.times.extended_ns:
+        plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.times.extended_ns) / SECOND)
+        periods = log.times.baseline_end_ns, log.times.faults_end_ns, log.times.planned_faults_end_ns
         scenario = msgspec.structs.replace(scenario, plan=plan, periods=periods)
     return record_failure(msgspec.structs.replace(scenario, operations=operations), failure, findings)
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.sick_periods import compute_client_margin_ns, list_outages
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import makes_leader_sick
 from splitbrain.harness.faults.compound.records import WAITS_PER_SICKNESS
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.sick_periods import compute_client_margin_ns, list_outages
 from splitbrain.harness.util.units import SECOND
 
 
@@ -38,7 +38,7 @@ def would_repeat_outage(log: RunLog, fault: Fault) -> bool:
 def make_up_for_outage(loop: LoopState, fault: Fault) -> None:
     """Prolongs the run by the time that a healed outage has taken from the later faults, which a pass may require."""
     log = loop.log
-    if not makes_leader_sick(fault) or log.load_end_ns is not None:
+    if not makes_leader_sick(fault) or log.times.load_end_ns is not None:
         return
     if all(outage.fault.id != fault.id for outage in list_outages(log)):
         return
@@ -49,7 +49,7 @@ def make_up_for_outage(loop: LoopState, fault: Fault) -> None:
     loop.latest_end_ns += delay_ns
     loop.fault_timing.latest_end_ns += delay_ns
     loop.fault_scheduler.postpone_end(delay_ns)
-    log.faults_end_ns += delay_ns
+    log.times.faults_end_ns += delay_ns
 
 
 def _compute_outage_limit_ns(log: RunLog) -> int:

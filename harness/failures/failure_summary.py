@@ -109,7 +109,7 @@ def summarize_simulation(faults: Sequence[Fault], simulation: TracedSimulation) 
     events = [
         *_summarize_node_events(simulation.events),
         *_summarize_operations(run.history),
-        *_summarize_fault_steps(faults, run.log.fault_steps),
+        *_summarize_fault_steps(faults, run.log.faults.steps),
     ]
     events.sort(key=lambda event: (event.at_ns, event.rank))
     weighted_events = _boost_events_related_to(violation, events)

@@ -15,7 +15,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_log import find_baseline_end_ns
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.fault_times import (
@@ -33,6 +32,7 @@ from splitbrain.harness.faults.crashes.records import (
     parse_crashes_from_fault_parameters,
 )
 from splitbrain.harness.faults.scheduling.triggers import drop_references_to_removed_faults
+from splitbrain.harness.record.run_log import find_baseline_end_ns
 from splitbrain.harness.util.units import SECOND
 
 # The extra time that a replay allows for multi-step faults, as a fraction of their original duration.

@@ -74,7 +74,7 @@ def generate_fault_timing_variants(fault: Fault, simulation: TracedSimulation) -
 
 
 def _observe_fault(fault: Fault, simulation: TracedSimulation) -> _ObservedFault | None:
-    steps = {step.phase: step for step in simulation.run.log.fault_steps if step.fault == fault.id}
+    steps = {step.phase: step for step in simulation.run.log.faults.steps if step.fault == fault.id}
     installed = steps.get(FaultPhase.INSTALLED)
     if installed is None:
         return None

@@ -13,12 +13,9 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE, Responder
-from splitbrain.harness.analysis.client_errors import ClientError
-from splitbrain.harness.analysis.excused_crashes import (
-    ExcusedCrash,
-)
 from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
 from splitbrain.harness.analysis.role_faults import FaultsByRole
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
@@ -26,6 +23,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.process.clock import describe_wall_clock_shift
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.client_errors import ClientError
 from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
 from splitbrain.harness.reports.records import BrokenInvariantAt, NodeInterval, RecordedEvent, RecordedOperation
 from splitbrain.harness.search.fault_coverage import SearchCoverage

@@ -16,12 +16,9 @@ from urllib.parse import quote
 import msgspec
 from markupsafe import Markup
 
-from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
-from splitbrain.harness.analysis.excused_crashes import (
-    describe_excused_crashes,
-    summarize_excused_crashes,
-)
+from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes, summarize_excused_crashes
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.client_errors import select_client_errors_to_show
 from splitbrain.harness.reports.animation.chapters import Walkthrough, build_step_by_step_animation
 from splitbrain.harness.reports.causes.incident import list_conflicting_responses
 from splitbrain.harness.reports.causes.log_excerpts import read_log_tail

@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.output import mask_exit_details
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.run_loader import RunFiles, assemble_run
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.result_files import list_check_results, list_violation_timeline_lines
@@ -32,7 +32,7 @@ def join_analysis(folder: Path, metadata: Mapping[str, Any], log: RunLog, analys
         "caveats": analysis.caveats,
     }
     run = assemble_run(folder, _as_json({**metadata, **verdict}), _as_json(list_check_results(analysis)))
-    exits = {(each.at_ns, each.event.node, each.event.kind): each for each in log.recorded_exits}
+    exits = {(each.at_ns, each.event.node, each.event.kind): each for each in log.nodes.recorded_exits}
     timeline = []
     for line in run.cluster_events:
         if recorded := exits.get((line["t"], line.get("node", ""), line.get("kind", ""))):

@@ -13,10 +13,11 @@ from functools import partial
 from typing import Any
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
+from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, get_required_consistency_model, list_model_guarantees
+from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
+from splitbrain.harness.analysis.consistency import list_model_guarantees
 from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
 from splitbrain.harness.clusters.capacity_monitor import StoreFullError
 from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
@@ -32,6 +33,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.holds.places import is_other_language
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
@@ -119,14 +121,14 @@ def run_scenario_on_cluster(
     first_start = FirstStart()
     crash_points = CoverageRecord() if search_history is None else copy.deepcopy(search_history.crash_points)
     open_session = SESSION_OPENERS.get(plan.cluster, ExternalSession)
-    fault_types = {*log.fault_types, *_list_possible_fault_types(log, search_history)}
+    fault_types = {*log.faults.types, *_list_possible_fault_types(log, search_history)}
     failed_start: str | None = None
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points, plan.seed)
         first_start.is_write_fault_ahead = partial(_is_write_fault_ahead, log)
         session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types))
-        log.crash_visits = first_start.crash_coverage.attempts
+        log.faults.crash_visits = first_start.crash_coverage.attempts
         cluster = session.cluster
         if CHAOS in plan.faults:
             _drop_unsupported_chaos_faults(cluster, log, progress, search_history)
@@ -142,7 +144,7 @@ def run_scenario_on_cluster(
                 loop.has_found_violation = streaming_checks.has_found_violation
             session.run_test(loop)
     except KeyboardInterrupt:
-        log.interrupted = True
+        log.ending.interrupted = True
         progress.print_message("interrupted: ending the faults, stopping the cluster, and checking the history so far")
     except Exception as error:  # noqa: BLE001 - the history so far must be analyzed, whatever has failed
         if isinstance(error, StartupError) and first_start.describe_crash():
@@ -150,17 +152,17 @@ def run_scenario_on_cluster(
         else:
             _record_run_error(log, error)
     finally:
-        log.was_disk_full = is_disk_nearly_full(folder.path)  # Closing the cluster frees space.
+        log.machine.was_disk_full = is_disk_nearly_full(folder.path)  # Closing the cluster frees space.
         if streaming_checks is not None:
             for workload in streaming_checks.close():
                 progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
         if session is not None:
             _close_cluster(session, log)
-        log.crash_visits = first_start.crash_coverage.attempts
+        log.faults.crash_visits = first_start.crash_coverage.attempts
         first_start.record_failed_opening(log)
         if session is not None:
             session.record_state_after_shutdown()
-    if failed_start and not log.interrupted:
+    if failed_start and not log.ending.interrupted:
         inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types)
         judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
@@ -203,7 +205,7 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
 
 def _list_possible_fault_types(log: RunLog, search_history: SearchHistory | None) -> tuple[str, ...]:
     """A search may plan again once the cluster runs, and then use types that its first schedule lacked."""
-    return log.fault_types if search_history is None else tuple(allowed_variants_by_fault_type(log.plan))
+    return log.faults.types if search_history is None else tuple(allowed_variants_by_fault_type(log.plan))
 
 
 def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> list[UnsupportedFault]:
@@ -212,10 +214,10 @@ def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> li
 
 def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool:
     """Returns whether the cluster can inject all requested fault types. If not, records the reasons in `log`."""
-    if ruled_out := list_faults_ruled_out_by_io_uring(log, log.fault_types):
+    if ruled_out := list_faults_ruled_out_by_io_uring(log, log.faults.types):
         log.findings += map(make_untested_fault_finding, ruled_out)
         return False
-    unsupported_faults = _find_unsupported_faults(cluster, log.fault_types)
+    unsupported_faults = _find_unsupported_faults(cluster, log.faults.types)
     for unsupported in unsupported_faults:
         log.add_infrastructure_error(
             f"{unsupported.fault} faults do not work here with --cluster {log.plan.cluster}: {unsupported.reason}"
@@ -224,7 +226,7 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
 
 
 def _is_write_fault_ahead(log: RunLog) -> bool:
-    past = {step.fault for step in log.fault_steps if step.phase in {FaultPhase.INSTALLED, FaultPhase.NOT_REACHED}}
+    past = {step.fault for step in log.faults.steps if step.phase in {FaultPhase.INSTALLED, FaultPhase.NOT_REACHED}}
     return any(is_write_fault(fault) and fault.id not in past for fault in log.schedule)
 
 
@@ -290,4 +292,4 @@ def _close_cluster(session: ClusterSession, log: RunLog) -> None:
     except ClusterError as error:
         log.add_infrastructure_error(str(error))
     except KeyboardInterrupt:
-        log.interrupted = True
+        log.ending.interrupted = True

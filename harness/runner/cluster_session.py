@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Protocol
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster
 from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.progress import ProgressReporter
 
 

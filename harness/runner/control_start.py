@@ -31,7 +31,7 @@ def judge_failed_first_start(
     try:
         _start_without_crash(inputs, open_session)
     except KeyboardInterrupt:
-        log.interrupted = True
+        log.ending.interrupted = True
     except Exception as error:  # noqa: BLE001 - the run must still get its result files
         log.add_infrastructure_error(f"{symptom}, after {crash}")
         log.add_infrastructure_error(f"the cluster in {CONTROL_FOLDER}/ failed without that crash, too: {error}")

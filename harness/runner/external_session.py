@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.clusters.capacity_monitor import STORE_FULL_RULE, StoreFullError
 from splitbrain.harness.clusters.external_cluster import ExternalCluster, open_external_cluster
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.runner.cluster_session import SessionInputs
 from splitbrain.harness.runner.footprint import announce_run
 from splitbrain.harness.runner.real_cluster_session import RealClusterSession
@@ -45,7 +45,7 @@ class ExternalSession(RealClusterSession):
         if monitor.error:
             record_full_store(self._log, monitor.error)
         if (since_ns := monitor.evictions_since_ns) is not None:
-            _cut_history(self._inputs, since_ns - self._log.start_ns)
+            _cut_history(self._inputs, since_ns - self._log.times.start_ns)
 
 
 def record_full_store(log: RunLog, error: StoreFullError) -> None:
@@ -57,8 +57,8 @@ def record_full_store(log: RunLog, error: StoreFullError) -> None:
 def _cut_history(inputs: SessionInputs, end_ns: int) -> None:
     folder, log = inputs.folder, inputs.log
     log.findings = [finding for finding in log.findings if finding.check != Check.REPLICAS]
-    log.completions = [completion for completion in log.completions if completion[0] <= end_ns]
-    log.completed = log.stopped_at_violation = False
+    log.operations.completions = [completion for completion in log.operations.completions if completion[0] <= end_ns]
+    log.ending.completed = log.ending.stopped_at_violation = False
     history = folder / "history.jsonl"
     events = read_json_lines(history)
     kept_count = sum(event["t"] <= end_ns for event in events)

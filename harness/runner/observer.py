@@ -11,7 +11,6 @@ from typing import Any
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
@@ -21,6 +20,7 @@ from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS, FaultStep
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.runner.analyzed_run import join_analysis
@@ -80,7 +80,9 @@ class _Observer:
             failure = Failure(signature, self._select_conditions(first), first.former_signatures)
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
-        has_ended_early = log.interrupted or log.stopped_at_violation or log.abandoned_nodes or not log.completed
+        has_ended_early = (
+            log.ending.interrupted or log.ending.stopped_at_violation or log.nodes.abandoned or not log.ending.completed
+        )
         is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
         is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
         avoided = collect_avoided(log.plan)

@@ -57,11 +57,11 @@ class RealClusterSession:
             )
             (inputs.folder / "nodes").rename(inputs.folder / FAILED_NODES_FOLDER)
             self.cluster = open_cluster()
-            self._log.disks.needs_io_uring = True
+            self._log.faults.disks.needs_io_uring = True
 
     def prepare_faults(self) -> None:
-        self.cluster.context.place_coverage.earlier = self._log.earlier_places
-        self.cluster.prepare_faults({*self._log.fault_types, *(fault.family for fault in self._log.schedule)})
+        self.cluster.context.place_coverage.earlier = self._log.faults.earlier_places
+        self.cluster.prepare_faults({*self._log.faults.types, *(fault.family for fault in self._log.schedule)})
 
     def run_test(self, loop: LoopState) -> None:
         """Runs the test, and restarts any node that exits on its own in the meantime.
@@ -97,13 +97,13 @@ class RealClusterSession:
         outputs = {name: node.output for name, node in self.cluster.nodes.items()}
         record_node_log_positions(self._log, outputs, self._adapter.capabilities, self.cluster.now())
         if disks := self.cluster.backend.disks:
-            self._log.disks = disks.collect_observations()
+            self._log.faults.disks = disks.collect_observations()
 
     def record_state_after_shutdown(self) -> None:
         """Records the restarts and the holds, for the search history, and the cluster's caveats."""
         self._log.caveats += self.cluster.backend.list_caveats()
-        self._log.places = self.cluster.context.place_coverage.copy_added_counts()
-        self._log.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
+        self._log.faults.places = self.cluster.context.place_coverage.copy_added_counts()
+        self._log.nodes.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
 
 
 def start_local_or_docker_cluster(inputs: SessionInputs) -> RealClusterSession:

@@ -9,13 +9,13 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excused_crashes import describe_excused_crashes
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import register_user_workloads
 from splitbrain.harness.config.plan_resolution import resolve_plan
+from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.output import STDERR, STDOUT
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
@@ -49,7 +49,7 @@ def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _:
             f" earlier, an imported history, or a run that was killed. `{PROGRAM} check` checks its history alone"
         )
     stored, log = read_run(folder), read_run_log(folder)
-    if len(log.history) < 2 * len(log.completions):
+    if len(log.history) < 2 * len(log.operations.completions):
         raise UsageError(f"the history of {folder.name} was deleted or cut short, so it cannot be analyzed again")
     register_user_workloads(log.plan)
     if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
@@ -82,7 +82,7 @@ def _outline_finding(finding: Finding) -> list[str]:
 
 
 def _list_gaps(folder: Path, log: RunLog) -> Iterator[str]:
-    if log.node_data_dir is None and (folder / "checks/disks.json").exists():
+    if log.nodes.data_dir is None and (folder / "checks/disks.json").exists():
         yield "the nodes' disks were not compared again, since the run has not kept them"
     left_out = folder / "nodes" / LEFT_OUT_FILE
     if left_out.exists() and any(name in left_out.read_text() for name in (STDERR, STDOUT)):

@@ -15,12 +15,13 @@ import msgspec
 from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
-from splitbrain.harness.analysis.run_log import RunLog, build_fault_schedule_for_replay
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.fault_history import build_fault_schedule_for_replay
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.animation.page import write_run_animation_page
 from splitbrain.harness.reports.counterexample import find_violating_operation
 from splitbrain.harness.reports.message_diagram import merge_network_message_logs
@@ -69,7 +70,7 @@ def write_results(
         **msgspec.to_builtins(result),
         "build": metadata["build"],
         "floors": analysis.criteria,
-        "worst_stall_ms": log.worst_stall_ns // MILLISECOND,
+        "worst_stall_ms": log.machine.worst_stall_ns // MILLISECOND,
     }
     del run_json["run"]  # Do not store the path of the run's folder, because users move and share these folders.
     try:
@@ -153,7 +154,7 @@ def list_violation_timeline_lines(log: RunLog, analysis: RunAnalysis) -> Iterato
     # Nodes stamp their events with the machine's clock, but the timeline counts from the start of the run. The first
     # election was recorded with both clocks, so it gives the offset between them.
     election = analysis.raft.first_election
-    run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.elections}
+    run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.nodes.elections}
     if election is None or (election.node, election.message) not in run_time_by_election:
         return
     clock_offset_ns = election.t - run_time_by_election[election.node, election.message]
@@ -176,10 +177,10 @@ def _violation_timeline_line(at_ns: int, node: str, rule: str, evidence: str) ->
 def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, result: RunResult) -> None:
     """Writes the files that `splitbrain replay` needs to repeat the run: schedule.json, scenario.json or both."""
     is_deterministic = log.capabilities.is_deterministic
-    if not is_deterministic and not log.extended_for:
+    if not is_deterministic and not log.times.extended_for:
         # schedule.json is rewritten, because faults may have been postponed or prolonged during the run.
         folder.write_json("schedule.json", build_fault_schedule_for_replay(log))
-    if is_deterministic or scenario.operations is not None or log.extended_ns:
+    if is_deterministic or scenario.operations is not None or log.times.extended_ns:
         folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure, result.findings))
 
 

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.run_log import RecordedExit, RunLog
 from splitbrain.harness.diagnosis.findings import CHECKS_WITH_MULTILINE_EVIDENCE, Finding
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import RecordedExit
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
 
 MASKING_CAVEAT = "a secret was overwritten after the analysis, so checksums may fail in"
@@ -29,9 +30,13 @@ def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> No
 
 def mask_run_log(log: RunLog) -> RunLog:
     """Returns a copy to store."""
-    node_logs = log.node_logs and replace(log.node_logs, last_errors=mask_secrets_in_data(log.node_logs.last_errors))
-    exits = list(map(_mask_exit, log.recorded_exits))
-    return replace(log, findings=list(map(_mask_finding, log.findings)), recorded_exits=exits, node_logs=node_logs)
+    node_logs = log.nodes.logs and replace(log.nodes.logs, last_errors=mask_secrets_in_data(log.nodes.logs.last_errors))
+    exits = list(map(_mask_exit, log.nodes.recorded_exits))
+    return replace(
+        log,
+        findings=list(map(_mask_finding, log.findings)),
+        nodes=replace(log.nodes, recorded_exits=exits, logs=node_logs),
+    )
 
 
 def _mask_exit(recorded: RecordedExit) -> RecordedExit:

@@ -18,7 +18,6 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.output_masking import postpone_masking
@@ -33,10 +32,10 @@ from splitbrain.harness.diagnosis.conditions import ConditionKind
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
-from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
 from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
 from splitbrain.harness.runner.observer import observe_run
@@ -47,7 +46,7 @@ from splitbrain.harness.runner.revision_simulator import (
     needs_subprocess_for_git_revision,
     run_plan_with_git_revision,
 )
-from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, write_run_log
+from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, load_history_into_run_log, write_run_log
 from splitbrain.harness.runner.run_metadata import collect_run_metadata, fingerprint_tested_store
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.search import history_file
@@ -192,7 +191,7 @@ def run_scenario(
     disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = _create_run_log(scenario, adapter, search_history, expected)
-    log.is_hurried = is_hurried
+    log.expected.is_hurried = is_hurried
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)
@@ -213,16 +212,16 @@ def run_scenario(
     if analysis.findings_of_checks(Check.INTERRUPTED):
         # The user pressed Ctrl-C during the analysis, so a violation may have gone unnoticed. Mark the run as
         # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
-        log.interrupted = True
+        log.ending.interrupted = True
 
     observation, suspect = observe_run(folder.path, log, analysis, metadata)
     coverage = None
-    if search_history is not None and (log.fault_steps or log.completions):
+    if search_history is not None and (log.faults.steps or log.operations.completions):
         record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
         record = msgspec.structs.replace(record, observation=observation, avoided=_describe_avoided(plan))
         search_history, coverage = _add_run_to_search(log, record, search_history, folder, progress)
         crash_points = search_history.crash_points  # The results count the crashes of all runs.
-    log.crash_points = count_crashes_per_crash_point(crash_points, log.crash_visits)
+    log.faults.crash_points = count_crashes_per_crash_point(crash_points, log.faults.crash_visits)
     if report == "unless-pass":
         report = analysis.outcome != Outcome.PASS
     return write_results(
@@ -235,7 +234,7 @@ def _store_run_log(folder: RunFolder, log: RunLog) -> None:
         with defer_interrupts():
             write_run_log(folder.path, log)
     except KeyboardInterrupt:
-        log.interrupted = True
+        log.ending.interrupted = True
     except Exception as error:  # noqa: BLE001 - this must not cost the verdict
         log.caveats.append(f"the run cannot be analyzed again, since {RUN_LOG_FILE} could not be written: {error}")
 
@@ -245,15 +244,15 @@ def _create_run_log(
 ) -> RunLog:
     log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
-    log.survives_power_cuts = adapter.capabilities.survives_power_cuts
-    log.promised_moves = [
+    log.expected.survives_power_cuts = adapter.capabilities.survives_power_cuts
+    log.expected.promised_moves = [
         move.name for move in sick_leader_scenarios.MOVES if getattr(adapter.capabilities, move.promise)
     ]
     log.caveats += adapter.capabilities.notes
-    log.expected_signatures = {*expected, scenario.signature} - {""}
+    log.expected.signatures = {*expected, scenario.signature} - {""}
     if search_history:
-        log.expected_signatures |= collect_signatures(search_history.observations)
-        log.earlier_places = search_history.places
+        log.expected.signatures |= collect_signatures(search_history.observations)
+        log.faults.earlier_places = search_history.places
         for kind in list_known_outages(scenario.plan, search_history):
             log.caveats.append(f"not tested: {kind}, under which an earlier run had an outage")
     return log
@@ -338,4 +337,4 @@ def _add_run_to_search(
     except (OSError, ClusterError) as error:
         progress.print_message(f"later runs will not know what this run has tried: {error}")
         search_history.add_run(record)
-    return search_history, summarize_fault_coverage(log.plan, search_history, record, log.unsupported_fault_types)
+    return search_history, summarize_fault_coverage(log.plan, search_history, record, log.faults.unsupported_types)

@@ -12,19 +12,15 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.client_errors import ClientError, list_most_frequent_errors
 from splitbrain.harness.analysis.examined_keys import ExaminedKey, list_examined_keys
-from splitbrain.harness.analysis.excused_crashes import (
-    ExcusedCrash,
-)
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
 from splitbrain.harness.analysis.role_faults import (
     FaultsByRole,
     count_faults_by_role,
     sum_faults_by_role,
 )
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import OMISSION_REASON, Plan
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import (
     INTERRUPTED_MESSAGE,
     FailedCheck,
@@ -35,6 +31,8 @@ from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.client_errors import ClientError, list_most_frequent_errors
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.text.findings import format_findings_as_lines, name_violation
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import RoleLayout
@@ -136,7 +134,7 @@ def make_interrupted_result(plan: Plan) -> RunResult:
 
 def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: RunAnalysis, command: str) -> RunResult:
     """Builds the result of a run that has been analyzed."""
-    count_by_type = Counter(type_ for *_, type_ in log.completions)
+    count_by_type = Counter(type_ for *_, type_ in log.operations.completions)
     result = msgspec.structs.replace(
         make_run_result(log.plan, analysis.outcome, [], command),
         reasons=format_findings_as_lines(analysis.findings),
@@ -147,17 +145,17 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         caveats=analysis.caveats,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},
         explanation=analysis.explanation,
-        extended_seconds=round(log.extended_ns / SECOND, 3),
-        extended_for=log.extended_for,
+        extended_seconds=round(log.times.extended_ns / SECOND, 3),
+        extended_for=log.times.extended_for,
         strategy=scenario.strategy,
         failure=next(iter(analysis.failures), None),
-        client_errors=list_most_frequent_errors(log.failed),
-        crash_points=log.crash_points,
+        client_errors=list_most_frequent_errors(log.operations.failed),
+        crash_points=log.faults.crash_points,
         roles=list(log.plan.roles),
         faults_by_role=count_faults_by_role(log),
     )
     if log.capabilities.is_deterministic:
-        result.simulated_seconds, result.trace_hash = log.simulated_ns / SECOND, log.trace_hash
+        result.simulated_seconds, result.trace_hash = log.times.simulated_ns / SECOND, log.ending.trace_hash
     return result
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from splitbrain.harness.analysis.client_errors import CAS_REJECTIONS
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.record.client_errors import CAS_REJECTIONS
 from splitbrain.workloads.catalog import WORKLOADS
 
 Event = Mapping[str, Any]

@@ -10,10 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.corrupted_nodes import list_file_damage_events
 from splitbrain.harness.analysis.outages import list_tolerated_outages
-from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.sick_periods import list_outages
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -23,6 +20,9 @@ from splitbrain.harness.faults.storage.records import DamageParameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.holds.place_coverage import PlaceCounts
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.file_damage import list_file_damage_events
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.sick_periods import list_outages
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.follow_ups import is_inserted
 from splitbrain.harness.search.history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
@@ -48,16 +48,16 @@ def summarize_faults_tried_in_run(
 ) -> SearchRunRecord:
     """Returns the faults and crashes that one run has tried. `fingerprint` identifies the version of the store."""
     # A run counts as a test of its faults only if it got through the final checks, or found a violation.
-    is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
+    is_checked = log.ending.completed or analysis.outcome == Outcome.VIOLATION
     attempts = list(_list_fault_attempts(log, suspect.fault if suspect else None, is_checked=is_checked))
-    effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}
+    effective_ids = {step.fault for step in log.faults.steps if step.phase == FaultPhase.TOOK_EFFECT}
     totals = SearchTotals(
         runs=1,
         seconds=round(measure_load_ns(log) / SECOND, 3),
         faults=len(effective_ids) if is_checked else 0,
-        elections=sum(at_ns > 0 for at_ns, _, _ in log.elections),
-        restarts=log.restarts,
-        inspections=log.inspections if is_checked else 0,
+        elections=sum(at_ns > 0 for at_ns, _, _ in log.nodes.elections),
+        restarts=log.nodes.restarts,
+        inspections=log.operations.inspections if is_checked else 0,
     )
     failed_point = None
     if suspect and suspect.crashes:
@@ -83,19 +83,19 @@ def summarize_faults_tried_in_run(
         fingerprint,
         _list_damaged_files(log),
         request_tries=count_request_tries(log.history) if is_checked else {},
-        failover_seconds=[each for step in log.fault_steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
+        failover_seconds=[each for step in log.faults.steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
         outages=[format_fault_type_and_variant(each.fault) for each in list_tolerated_outages(log)],
-        places=log.places if is_checked else PlaceCounts(),
+        places=log.faults.places if is_checked else PlaceCounts(),
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
 
 
 def measure_load_ns(log: RunLog) -> int:
     """Returns the time under load: up to the last success, and without the outages that no failover explains."""
-    end_ns = log.plan.end_ns + log.extended_ns
-    if log.load_end_ns is not None:
-        end_ns = min(end_ns, log.load_end_ns)
-    successes_ns = [0, *(min(at_ns, end_ns) for at_ns, _, _, result in log.completions if result == "ok")]
+    end_ns = log.plan.end_ns + log.times.extended_ns
+    if log.times.load_end_ns is not None:
+        end_ns = min(end_ns, log.times.load_end_ns)
+    successes_ns = [0, *(min(at_ns, end_ns) for at_ns, _, _, result in log.operations.completions if result == "ok")]
     max_gap_ns = MAX_FAILOVER_NS * max(1.0, log.plan.time_scale)
     return sum(later - earlier for earlier, later in pairwise(successes_ns) if later - earlier <= max_gap_ns)
 
@@ -114,9 +114,9 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 
     Returns a list that holds that crash with `failed=True`, or [] if no crash is to blame.
     """
-    if log.interrupted:
+    if log.ending.interrupted:
         return []
-    crashes = [attempt for attempt in log.crash_visits if attempt.fired_at is not None]
+    crashes = [attempt for attempt in log.faults.crash_visits if attempt.fired_at is not None]
     return [msgspec.structs.replace(attempt, failed=True) for attempt in crashes[-1:]]
 
 
@@ -127,7 +127,7 @@ def _mark_failed_crash_attempts(log: RunLog, suspect: SuspectFault | None) -> li
     calls, such as an fsync and then a rename. Any of these crashes may be to blame, so all are marked. If the run
     crashed nodes at the same call more than once, only the last of those crashes is marked.
     """
-    attempts = log.crash_visits
+    attempts = log.faults.crash_visits
     crashes = suspect.crashes if suspect else []
     role = log.role_of_fault(suspect.fault).name if suspect else ""
     latest_indexes = {(attempt.role, attempt.phase, attempt.fired_at): index for index, attempt in enumerate(attempts)}
@@ -137,10 +137,10 @@ def _mark_failed_crash_attempts(log: RunLog, suspect: SuspectFault | None) -> li
 
 def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool) -> Iterator[FaultAttempt]:
     """Yields a record for each fault that has started, which says how long it took and whether it took effect."""
-    culprit_start_ns = next((step.at for step in log.fault_steps if culprit and step.fault == culprit.id), math.inf)
+    culprit_start_ns = next((step.at for step in log.faults.steps if culprit and step.fault == culprit.id), math.inf)
     outage_ids = {outage.fault.id for outage in list_outages(log)}
     for fault in log.schedule:
-        steps = [step for step in log.fault_steps if step.fault == fault.id]
+        steps = [step for step in log.faults.steps if step.fault == fault.id]
         time_ns_by_phase = {step.phase: step.at for step in steps}
         start_ns = time_ns_by_phase.get(FaultPhase.REQUESTED)
         # Inserted faults must not use up the time of the kills and the compound faults.
@@ -149,7 +149,7 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         if time_ns_by_phase.keys() & FINAL_PHASES:
             duration_ns = max(time_ns_by_phase.values()) - start_ns
         else:
-            duration_ns = max(step.at for step in log.fault_steps) - start_ns
+            duration_ns = max(step.at for step in log.faults.steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns or fault.id in outage_ids:
                 # This fault caused an outage or the violation, or started later, so it may have waited long for a

@@ -12,13 +12,13 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
-from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import create_simulated_cluster
 from splitbrain.harness.sim.coverage.counters import Coverage
@@ -83,7 +83,7 @@ def simulate(
     drive_simulated_run(loop, cluster, scenario)
     cluster.close()
     log.history = recording.events
-    log.node_events = event_logs
+    log.nodes.events = event_logs
     return SimulatedRun(log, analyze_run(log), cluster.scheduler.event_count)
 
 
@@ -97,8 +97,8 @@ def drive_simulated_run(loop: LoopState, cluster: SimulatedCluster, scenario: Sc
     try:
         run_all_test_phases(loop)
     finally:
-        log.trace_hash = cluster.trace_hash
-        log.simulated_ns = cluster.simulated_ns
+        log.ending.trace_hash = cluster.trace_hash
+        log.times.simulated_ns = cluster.simulated_ns
     violation = cluster.run_final_checks()
     if violation is not None:
         finding = Finding(

@@ -78,3 +78,12 @@ def format_toml_value(value: Any) -> str:
     For these types JSON is valid TOML, except that TOML also requires the DEL character to be escaped.
     """
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def order_independent_repr(value: Any) -> str:
+    """Returns a repr with sorted elements, because nodes may return the same set or map in different orders."""
+    if isinstance(value, list):
+        return repr(sorted(value, key=repr))
+    if isinstance(value, dict):
+        return repr(sorted(value.items()))
+    return repr(value)

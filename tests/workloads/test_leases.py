@@ -12,15 +12,15 @@ from msgspec.structs import replace
 from splitbrain.checker import Verdict
 from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
-from splitbrain.harness.analysis.excuses import is_clock_fault
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import REAL_TIME, Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.loop import _create_generated_load, _create_mix
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.record.fault_history import is_clock_fault
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
@@ -150,7 +150,7 @@ def test_clock_faults_last_until_their_end_is_confirmed(family: str, kind: str, 
     log = create_empty_run_log(Plan(), (Fault("f", family, kind, ("one",), {}, SECOND, 2 * SECOND),))
     assert measure_seconds_since_clock_fault(log, (), 0) is None
     for phase, seconds in zip((FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED), expected, strict=True):
-        log.fault_steps.append(FaultProgress("f", phase, 3 * SECOND, {}))
+        log.faults.steps.append(FaultProgress("f", phase, 3 * SECOND, {}))
         assert measure_seconds_since_clock_fault(log, (), 5 * SECOND) == seconds
 
 

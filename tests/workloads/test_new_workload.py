@@ -14,7 +14,6 @@ from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.skeleton import adapter as starter_adapter
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import STATUS_OK, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
@@ -22,6 +21,11 @@ from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_p
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import (
+    Faults,
+    Times,
+)
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.adapter_checks import ANY_SUCCESS, AdapterCheck, CheckClient, CheckFindings
@@ -100,7 +104,12 @@ def test_final_phase_exposes_a_store_that_drops_its_write(response: OperationAtt
     plan = Plan(system="my_store.py", workloads=("seal",), nodes=3, faults=(), seconds=10.0, rate=40.0)
     cluster, recording = FakeCluster(plan.node_ids), MemoryRecording()
     cluster.respond = respond
-    log = RunLog(plan, (), fault_types=(), baseline_end_ns=plan.baseline_ns, faults_end_ns=plan.faults_end_ns)
+    log = RunLog(
+        plan=plan,
+        schedule=(),
+        faults=Faults(types=()),
+        times=Times(baseline_end_ns=plan.baseline_ns, faults_end_ns=plan.faults_end_ns),
+    )
     run_all_test_phases(create_run_loop_state(plan, cluster, recording, log, SilentProgress()))
     log.history = recording.events
     finding = analyze_run(log).findings[0]

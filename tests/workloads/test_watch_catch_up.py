@@ -8,13 +8,17 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Fault, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import (
+    Faults,
+    Times,
+)
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.watch import KEY_PREFIX
@@ -57,7 +61,12 @@ def run_and_analyze(
 ) -> list[Finding]:
     cluster, recording = FakeCluster(PLAN.node_ids), MemoryRecording()
     cluster.respond = respond
-    log = RunLog(PLAN, faults, fault_types=(), baseline_end_ns=PLAN.baseline_ns, faults_end_ns=PLAN.faults_end_ns)
+    log = RunLog(
+        plan=PLAN,
+        schedule=faults,
+        faults=Faults(types=()),
+        times=Times(baseline_end_ns=PLAN.baseline_ns, faults_end_ns=PLAN.faults_end_ns),
+    )
     loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
     loop.has_lasting_disagreement = has_diverged
     run_all_test_phases(loop)

@@ -24,9 +24,14 @@ from splitbrain.harness.adapters.api import (
     STALE_READS,
 )
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.ordered.kinds import ATOMIC_KINDS
 from splitbrain.workloads.workload import Workload
 
+EVENTUAL = "eventually consistent"
+SESSION_CONSISTENCY_LEVELS = frozenset(
+    {"sequential", "sessions", "strong-session-serializable", "strong-session-snapshot-isolation"}
+)
 TRANSACTION_MODELS = {"list-append": "list-append", "rw-register": "rw-register", "long-fork": "rw-register"}
 """Maps the data model of each transactional workload to the checker's model that tests isolation levels for it.
 
@@ -105,3 +110,11 @@ def explain_why_workload_is_unsupported(workload: Workload, consistency: str) ->
     if allows_torn_reads or workload.model == "txn":
         return f"cannot show whether a store keeps {consistency}, since its model allows less: use txn-list-append"
     return None
+
+
+def get_required_consistency_model(workload: str, store_consistency: str) -> str:
+    """Returns the consistency model that a workload's history must satisfy on a store with `store_consistency`."""
+    definition = WORKLOADS[workload]
+    if definition.eventual:
+        return EVENTUAL
+    return definition.promise or choose_consistency_model_to_check(store_consistency, definition)

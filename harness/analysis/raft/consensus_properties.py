@@ -17,7 +17,6 @@ import msgspec
 from splitbrain.checker import rules as anomalies
 from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.diagnosis.anomalies import REMOVED_TWICE
 from splitbrain.harness.diagnosis.findings import Finding
@@ -26,6 +25,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.descriptions import format_nodes
 from splitbrain.harness.faults.network.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
 from splitbrain.harness.outcome import Check
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -283,8 +283,8 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     # after the last fault.
     if log.capabilities.is_deterministic and log.findings_of_checks(Check.INVARIANT):
         return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
-    healed_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
-    if not log.completed:
+    healed_ns = max((step.at for step in log.faults.steps if step.phase == FaultPhase.HEALED), default=0)
+    if not log.ending.completed:
         return ConsensusProperty(name, description, holds=None, evidence="the run stopped before its end")
     if not healed_ns:
         return ConsensusProperty(name, description, holds=None, evidence="no fault ended in this run")
@@ -294,8 +294,8 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     for operation in operations_after_heal:
         if operation.type != "info":
             first_response_ns.setdefault(operation.node, operation.end_ns)
-    if log.final_read_count:
-        silent_nodes = {node for _, node in log.unresponsive_nodes}
+    if log.final.read_count:
+        silent_nodes = {node for _, node in log.final.unresponsive_nodes}
     else:
         # The final reads were skipped, because the cluster never recovered. So use the ordinary operations to find the
         # unresponsive nodes: those that got requests after the last fault had healed, and responded to none.
@@ -308,8 +308,10 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     delay_seconds = (max(first_response_ns.values(), default=healed_ns) - healed_ns) / SECOND
     timeouts = delay_seconds / (ELECTION_TIMEOUT_SECONDS * log.plan.time_scale)
     summary = f"all responded within {delay_seconds:.2f} s of the last fault, {timeouts:.1f} election timeouts"
-    redirecting_nodes = [node for node in log.plan.node_ids if node not in {*first_response_ns, *log.refused_starts}]
-    if log.final_read_count and redirecting_nodes:
+    redirecting_nodes = [
+        node for node in log.plan.node_ids if node not in {*first_response_ns, *log.nodes.refused_starts}
+    ]
+    if log.final.read_count and redirecting_nodes:
         summary += f"; {join_with_and(redirecting_nodes)} sent clients to other nodes"
     return _build_property_result(
         name, description, checked_count=len(first_response_ns), violation=violation, summary=summary
@@ -354,7 +356,7 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
     Yields nothing for runs in which the cluster's membership may change, including all runs with `--faults chaos`. It
     is then unknown which nodes form a majority.
     """
-    if not log.baseline_end_ns or any(FAULT_TYPES[fault.family].changes_membership for fault in log.schedule):
+    if not log.times.baseline_end_ns or any(FAULT_TYPES[fault.family].changes_membership for fault in log.schedule):
         return
     # On a real cluster, a partition takes time to install. So count it only from the moment at which connectivity
     # checks confirmed it.
@@ -362,7 +364,7 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
     for fault in log.schedule:
         if fault.family != PARTITION.name or fault.kind not in SYMMETRIC_PARTITION_KINDS:
             continue
-        steps = {step.phase: step for step in log.fault_steps if step.fault == fault.id}
+        steps = {step.phase: step for step in log.faults.steps if step.fault == fault.id}
         if start_phase not in steps or FaultPhase.HEALED not in steps:
             continue
         nodes = fault.parameters["order"]
@@ -439,7 +441,7 @@ def _count_total_outages(log: RunLog) -> int:
     outage_ids = {fault.id for fault in log.schedule if FAULT_TYPES[fault.family].keeps_nodes_down}
     return sum(
         len(step.resolved.get("nodes", ())) == node_count
-        for step in log.fault_steps
+        for step in log.faults.steps
         if step.phase == FaultPhase.INSTALLED and step.fault in outage_ids
     )
 
@@ -494,7 +496,7 @@ def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
     name, description = "bounded-recovery", "a node that was down soon serves again"
     recovery_seconds = []
     for fault in log.schedule:
-        times_ns = {step.phase: step.at for step in log.fault_steps if step.fault == fault.id}
+        times_ns = {step.phase: step.at for step in log.faults.steps if step.fault == fault.id}
         if FAULT_TYPES[fault.family].kills_nodes and {FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED} <= times_ns.keys():
             recovery_seconds.append((times_ns[FaultPhase.HEAL_CONFIRMED] - times_ns[FaultPhase.HEALED]) / SECOND)
     if not recovery_seconds:

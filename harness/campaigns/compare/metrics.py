@@ -9,10 +9,10 @@ import msgspec
 import numpy as np
 import pandas as pd
 
-from splitbrain.harness.analysis.client_errors import CAS_REJECTIONS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.record.client_errors import CAS_REJECTIONS
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION

@@ -11,7 +11,8 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
+from splitbrain.harness.adapters.api import LINEARIZABLE
+from splitbrain.harness.adapters.declarations.consistency_levels import EVENTUAL
 from splitbrain.harness.diagnosis.anomalies import LAG, REMOVED_TWICE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding
 from splitbrain.harness.diagnosis.signatures import Signature, compute_finding_signature, parse_signature

@@ -8,7 +8,6 @@ from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.watch_api import Compacted
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
 from splitbrain.harness.analysis.run_facts import collect_run_facts
-from splitbrain.harness.analysis.run_log import NodeExit, create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.damage import name_damage
 from splitbrain.harness.diagnosis.failure import find_group_signature
@@ -16,6 +15,8 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
+from splitbrain.harness.record.subjects import NodeExit
 from splitbrain.harness.util.units import SECOND
 from tests.support.checker.ordered_stores import CreatesTwice
 
@@ -38,7 +39,7 @@ class RollsBack(MemoryStore):
 
 def list_signatures(workload, events, crash_seconds, nodes=1, others=()):
     log = create_empty_run_log(Plan(nodes=nodes, faults=()), ())
-    log.exits["n1"] = [NodeExit(round(at * SECOND), {}) for at in crash_seconds]
+    log.nodes.exits["n1"] = [NodeExit(round(at * SECOND), {}) for at in crash_seconds]
     verdict = check(History.from_events(events), make_model(workload), Budget(seconds=None))
     findings = [*convert_verdict_to_findings(log, workload, verdict), *others]
     facts = collect_run_facts(log, findings)

@@ -15,7 +15,6 @@ from splitbrain.harness.analysis.durability import (
     evaluate_durability_criteria,
     make_notes_about_disk_model,
 )
-from splitbrain.harness.analysis.run_log import NodeExit, RunLog, create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -24,6 +23,8 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
+from splitbrain.harness.record.subjects import NodeExit
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -81,10 +82,10 @@ def test_data_outside_the_data_folder_is_inconclusive(tmp_path: Path, statement:
 
 def test_chaos_may_pass_with_a_caveat_until_a_cut_reaches_the_data() -> None:
     log = create_empty_run_log(Plan(nodes=1, faults=("chaos",)), ())
-    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 0, 0, [])))
+    log.faults.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 0, 0, [])))
     assert not evaluate_durability_criteria(log)
     assert list_caveats(log, {})[0].startswith("not tested: durability")
-    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 1, 0, [], has_recent_syncs=True)))
+    log.faults.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 1, 0, [], has_recent_syncs=True)))
     assert not list_caveats(log, {})
 
 
@@ -121,16 +122,16 @@ def test_store_that_needs_io_uring_runs_without_disk_faults(tmp_path: Path, faul
 
 def test_mere_probe_for_io_uring_does_not_excuse_an_exit() -> None:
     log = create_empty_run_log(Plan(nodes=1), ())
-    log.disks.io_uring_nodes.append("n1")
+    log.faults.disks.io_uring_nodes.append("n1")
     assert not list_caveats(log, {})
     for line, note_count in (("panic during recovery", 0), ("io_uring_setup failed", 1)):
-        log.exits["n1"] = [NodeExit(0, {"stderr": line})]
+        log.nodes.exits["n1"] = [NodeExit(0, {"stderr": line})]
         assert len(make_notes_about_disk_model(log, [])) == note_count
 
 
 def test_cut_of_one_node_that_synced_nothing_gets_a_caveat() -> None:
     log = create_empty_run_log(Plan(nodes=3, faults=("power:leader",)), ())
-    log.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 0, 1, ["trace"])))
+    log.faults.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 0, 1, ["trace"])))
     [caveat] = list_caveats(log, {})
     assert "not tested: durability" in caveat
     assert "reached only trace" in caveat
@@ -143,20 +144,20 @@ def add_restart(log: RunLog, fault_type: str, effect: Effect) -> None:
     records: list[dict] = []
     with StepRecorder(lambda: SECOND, records.append).record_restart("n1", effect=effect):
         pass
-    log.fault_steps += [FaultProgress(fault.id, FaultPhase.STEP, SECOND, {}, record) for record in records]
+    log.faults.steps += [FaultProgress(fault.id, FaultPhase.STEP, SECOND, {}, record) for record in records]
 
 
 def test_cut_of_a_restarting_node_says_nothing_about_its_syncs() -> None:
     log = create_empty_run_log(Plan(nodes=3, faults=("power",)), (POWER_CUT,))
     losses = PowerCutLosses(0, 0, 0, 0, [])
-    log.disks.power_cuts.append(("n1", losses))
+    log.faults.disks.power_cuts.append(("n1", losses))
     evidence = {"lost": {"n1": msgspec.to_builtins(losses)}}
     add_restart(log, "crash", Effect.KILL)
-    log.fault_steps.append(FaultProgress(POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, evidence=evidence))
+    log.faults.steps.append(FaultProgress(POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, evidence=evidence))
     [criterion] = evaluate_durability_criteria(log)
     assert criterion.observed.endswith("hit n1 only right after a restart")
     assert "node.data" not in criterion.advice
-    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)))
+    log.faults.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)))
     assert not evaluate_durability_criteria(log)
 
 
@@ -168,21 +169,21 @@ def test_cut_of_the_only_node_counts_only_if_it_had_time_to_sync(uptime_ns: int,
         ("disk-1", FaultPhase.HEALED, SECOND, PowerCutLosses(0, 0, 9, 0, [], has_recent_syncs=True)),
         (POWER_CUT.id, FaultPhase.TOOK_EFFECT, SECOND + uptime_ns, PowerCutLosses(0, 0, 0, 0, [])),
     ):
-        log.disks.power_cuts.append(("n1", losses))
+        log.faults.disks.power_cuts.append(("n1", losses))
         evidence = {"lost": {"n1": msgspec.to_builtins(losses)}}
-        log.fault_steps.append(FaultProgress(fault, phase, at_ns, evidence=evidence))
+        log.faults.steps.append(FaultProgress(fault, phase, at_ns, evidence=evidence))
     assert (not evaluate_durability_criteria(log)) == is_tested
 
 
 def test_pass_without_a_promise_of_durability_says_what_the_cuts_met() -> None:
     log = create_empty_run_log(Plan(nodes=1, faults=("power",)), ())
-    log.survives_power_cuts = False
+    log.expected.survives_power_cuts = False
     assert not list_caveats(log, {})
-    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 7, 0, [], has_recent_syncs=True)))
+    log.faults.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 7, 0, [], has_recent_syncs=True)))
     unexcused, untested = list_caveats(log, {})
     assert unexcused.startswith("no loss was excused")
     assert untested.startswith("not tested: the loss of unsynced data")
-    log.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 7, 0, ["log"], has_recent_syncs=True)))
+    log.faults.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 7, 0, ["log"], has_recent_syncs=True)))
     assert list_caveats(log, {}) == [unexcused]
 
 
@@ -193,8 +194,8 @@ def test_pass_without_a_promise_of_durability_says_what_the_cuts_met() -> None:
 def test_harsh_cut_is_noted_only_if_it_can_matter(check: Check, node: str, seconds: int, note_count: int) -> None:
     log = create_empty_run_log(Plan(nodes=3, faults=("power",)), (POWER_CUT,))
     losses = PowerCutLosses(1, 1, 0, 1, ["meta"], safeguards={"meta": Ext4Safeguard.REPLACED})
-    log.disks.power_cuts.append(("n1", losses))
-    log.fault_steps += [
+    log.faults.disks.power_cuts.append(("n1", losses))
+    log.faults.steps += [
         FaultProgress(POWER_CUT.id, FaultPhase.INSTALLED, 2 * SECOND, {"nodes": ["n1"]}),
         FaultProgress(
             POWER_CUT.id, FaultPhase.TOOK_EFFECT, 2 * SECOND, {}, {"lost": {"n1": msgspec.to_builtins(losses)}}
@@ -206,5 +207,7 @@ def test_harsh_cut_is_noted_only_if_it_can_matter(check: Check, node: str, secon
 
 def test_numbered_mixed_files_are_named_by_their_pattern() -> None:
     log = create_empty_run_log(Plan(nodes=1, faults=("power",)), ())
-    log.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 7, 0, [], mixed_paths=["wal/0a1.seg", "wal/0b2.seg"])))
+    log.faults.disks.power_cuts.append(
+        ("n1", PowerCutLosses(0, 0, 7, 0, [], mixed_paths=["wal/0a1.seg", "wal/0b2.seg"]))
+    )
     assert "opens wal/*.seg with" in list_caveats(log, {})[0]

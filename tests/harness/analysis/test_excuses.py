@@ -48,7 +48,7 @@ def test_table(run, fault, death, node, expected):
     message, code = dying_store.DEATHS[death]
     run.exit_node(node, 4, f"{message}\n", crashed=True, code=code, exposed_to=exposed_to)
     if death == "crash loop":
-        run.log.down_nodes = [node]
+        run.log.nodes.down = [node]
         for seconds in (10, 20, 30):
             run.exit_node(node, seconds, f"{message}\n", crashed=False, code=code)
     findings = run.analyze_findings()

@@ -122,7 +122,7 @@ def test_each_distinct_crash_of_a_node_is_a_finding(run):
     for seconds, output in enumerate([PANIC, NIL, PANIC]):
         run.exit_node("n1", seconds, output, crashed=True)
     run.exit_node("n1", 3, BANNER, crashed=False)
-    run.log.unresponsive_nodes = [("register", "n1")]
+    run.log.final.unresponsive_nodes = [("register", "n1")]
     findings = run.analyze_findings()
     assert [(finding.check, finding.at_ns // SECOND) for finding in findings] == [("exit", 0), ("exit", 1), ("exit", 3)]
     assert findings[2].lines[:2] == ["n1 could not start again", "its first error: KV PANIC: the log starts at 7"]

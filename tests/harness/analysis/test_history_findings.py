@@ -10,7 +10,6 @@ from splitbrain.checker import History, Verdict, check
 from splitbrain.harness.analysis import history_findings
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.consistency import check_workload_history
-from splitbrain.harness.analysis.run_log import NodeExit, create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import find_group_signature
@@ -18,6 +17,8 @@ from splitbrain.harness.diagnosis.findings import sort_root_causes_first
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.storage.file_damage import REFUSED_START
+from splitbrain.harness.record.run_log import create_empty_run_log
+from splitbrain.harness.record.subjects import NodeExit
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.invariants import InvariantWorkload, Read, Update
@@ -68,7 +69,11 @@ def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
 )
 def test_each_independent_cause_gets_its_own_finding(workload: str, notation: str, signatures: set[str]) -> None:
     log = create_empty_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.elections, log.completed = make_history(notation, workload), [(-SECOND, "n1", 1)], True
+    log.history, log.nodes.elections, log.ending.completed = (
+        make_history(notation, workload),
+        [(-SECOND, "n1", 1)],
+        True,
+    )
     analysis = analyze_run(log)
     assert set(compute_violation_signatures(analysis.findings)) == signatures
     violations = [finding for finding in analysis.findings if finding.outcome == "violation"]
@@ -82,8 +87,8 @@ def test_each_independent_cause_gets_its_own_finding(workload: str, notation: st
 def test_stale_read_near_an_election_is_attributed_to_a_new_leader(elected_at_seconds: float, role: str) -> None:
     """The stale read lasts from 3 s to 3.5 s."""
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.completed = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
-    log.elections = [(-SECOND, "n1", 1), (round(elected_at_seconds * SECOND), "n2", 2)]
+    log.history, log.ending.completed = make_history("w1@1 w2@1 r1@2 R2@1 R2@2"), True
+    log.nodes.elections = [(-SECOND, "n1", 1), (round(elected_at_seconds * SECOND), "n2", 2)]
     assert compute_violation_signatures(analyze_run(log).findings) == (f"stale-read/{role}",)
 
 
@@ -104,15 +109,15 @@ def test_overwrite_of_an_ordered_key_hides_a_skip(node: str, rule: str) -> None:
 def test_leader_is_new_until_an_update_has_succeeded() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history = make_history("w1@1 w2@1 r2@1 r2@1 r1@2 R2@1 R2@2")
-    log.elections = [(-SECOND, "n1", 1), (3 * SECOND, "n2", 2)]
+    log.nodes.elections = [(-SECOND, "n1", 1), (3 * SECOND, "n2", 2)]
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/new-leader",)
 
 
 def test_leader_that_a_compound_fault_has_restarted_is_not_healthy() -> None:
     fault = Fault("compound-1", "compound", "all-disks-fail", ("all",), {}, 0, 1)
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3), (fault,))
-    log.history, log.elections = make_history("w1@1 w2@1 r1@1 R2@1 R2@2"), [(-SECOND, "n1", 1)]
-    log.fault_steps = [
+    log.history, log.nodes.elections = make_history("w1@1 w2@1 r1@1 R2@1 R2@2"), [(-SECOND, "n1", 1)]
+    log.faults.steps = [
         FaultProgress(fault.id, FaultPhase.STEP, 3 * SECOND, {}, {"action": action, "nodes": ["n1"]})
         for action in ("killed", "started")
     ]
@@ -122,7 +127,7 @@ def test_leader_that_a_compound_fault_has_restarted_is_not_healthy() -> None:
 def test_leader_whose_resignation_is_reported_late_is_not_healthy() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history = make_history("w1@1 w2@1 r1@1 R2@1 R2@2")
-    log.elections, log.resignations = [(-SECOND, "n1", 1)], [(round(3.6 * SECOND), "n1")]
+    log.nodes.elections, log.nodes.resignations = [(-SECOND, "n1", 1)], [(round(3.6 * SECOND), "n1")]
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/deposed-leader",)
 
 
@@ -130,7 +135,7 @@ def test_leader_is_not_blamed_for_disagreeing_with_a_lagging_follower_on_concurr
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     history = make_history("w1@1/b w2@1/b r1@2/b r2@1/b w1@1 w2@1 r1@2 r2@1 w3@1 R3@1 R3@2")
     history[9], history[10] = {**history[10], "i": 9, "t": history[9]["t"]}, {**history[9], "i": 10}
-    log.history, log.elections = history, [(-SECOND, "n1", 1)]
+    log.history, log.nodes.elections = history, [(-SECOND, "n1", 1)]
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/follower",)
 
 
@@ -157,10 +162,10 @@ def test_corrected_responder_changes_the_message_but_not_the_signature() -> None
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     history = make_history("w1@1 w2@1 r1@2 w3@1 r2@2 w4@1 r3@1 R4@1 R4@2")
     log.history = [{**event, "op": f"op-{index // 2}"} for index, event in enumerate(history)]
-    log.elections, log.completed = [(-SECOND, "n1", 1)], True
+    log.nodes.elections, log.ending.completed = [(-SECOND, "n1", 1)], True
     uncorrected = analyze_run(log).findings
     assert any("the read of a at n1 missed" in finding.evidence for finding in uncorrected)
-    log.responders = {"op-6": ""}
+    log.operations.responders = {"op-6": ""}
     corrected = analyze_run(log).findings
     assert any("at a node missed" in finding.evidence for finding in corrected)
     assert compute_violation_signatures(corrected) == compute_violation_signatures(uncorrected)
@@ -185,7 +190,7 @@ def test_allowed_stale_read_is_not_reported_next_to_another_anomaly(notation: st
     """The promise "stale reads" allows stale reads until the faults have healed, but not among the final reads."""
     plan = Plan(workloads=("register",), system="my_store.py", nodes=3, faults=(), promises="stale reads")
     log = create_empty_run_log(plan, ())
-    log.history, log.elections, log.completed = make_history(notation), [(-SECOND, "n1", 1)], True
+    log.history, log.nodes.elections, log.ending.completed = make_history(notation), [(-SECOND, "n1", 1)], True
     assert set(compute_violation_signatures(analyze_run(log).findings)) == signatures
 
 
@@ -195,7 +200,7 @@ def test_most_severe_anomaly_comes_first_in_any_order_of_workloads() -> None:
     events = [*stale, *({**event, "process": event["process"] + 100, "i": event["i"] + 1000} for event in lost)]
     for workloads in (("register", "append"), ("append", "register")):
         log = create_empty_run_log(Plan(workloads=workloads, system="my_store.py", nodes=3, faults=()), ())
-        log.history, log.elections, log.completed = events, [(-SECOND, "n1", 1)], True
+        log.history, log.nodes.elections, log.ending.completed = events, [(-SECOND, "n1", 1)], True
         findings = analyze_run(log).findings
         first, second, *_ = sort_root_causes_first(findings)
         assert (first.rule, first.subject, second.rule) == ("lost-update", "append", "stale-read")
@@ -220,7 +225,7 @@ def test_transactions_that_replace_the_same_version_are_a_missed_update() -> Non
         {**last, "type": "ok", "t": 3 * SECOND, "node": "n2", "value": [["r", "x", [5, 6]]]},
     ]
     log = create_empty_run_log(Plan(workloads=("txn-list-append",), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
+    log.history, log.ending.completed = [{**event, "i": index} for index, event in enumerate(events)], True
     findings = analyze_run(log).findings
     assert compute_violation_signatures(findings) == ("missed-update",)
     assert find_violated_rule(findings) is RULE_DESCRIPTIONS["isolated"]
@@ -230,7 +235,7 @@ def test_workload_that_fails_first_is_reported_first() -> None:
     early, late = make_history("w1@1 w2@1 r1@2 r1@3 R12@1 R12@2", "append"), make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
     events = [*early, *({**event, "t": event["t"] + 60 * SECOND, "process": event["process"] + 50} for event in late)]
     log = create_empty_run_log(Plan(workloads=("register", "append"), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.completed = [{**event, "i": index} for index, event in enumerate(events)], True
+    log.history, log.ending.completed = [{**event, "i": index} for index, event in enumerate(events)], True
     analysis = analyze_run(log)
     assert [finding.subject for finding in analysis.findings if finding.is_violation] == ["append"]
     assert [finding.subject for finding in analysis.symptoms] == ["register"]
@@ -247,7 +252,7 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3), (fault,))
     log.history = make_history("w1@1 w2@1 r1@2 R2@1 R2@2")
     damage = {"damage": "flipped a bit", "file": "wal", "byte": 0, "resembles_lost_write": False}
-    log.fault_steps = [
+    log.faults.steps = [
         FaultProgress("rot-1", FaultPhase.TOOK_EFFECT, damaged_at_seconds * SECOND, {"nodes": ["n2"]}, damage),
         FaultProgress("rot-1", FaultPhase.HEAL_CONFIRMED, 5 * SECOND, {}, {"reaction": reaction, "repair": "undone"}),
     ]
@@ -261,8 +266,8 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
 )
 def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: float, signature: str) -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
-    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
+    log.history, log.ending.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
+    log.nodes.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
@@ -272,14 +277,14 @@ def test_crash_between_the_old_value_and_the_lost_update_does_not_count(
     workload: str, kill_seconds: float, signature: str
 ) -> None:
     log = create_empty_run_log(Plan(workloads=(workload,), system="my_store.py", nodes=3, faults=()), ())
-    log.history, log.completed = make_history("w1@1 w2@1 R1@1"), True
+    log.history, log.ending.completed = make_history("w1@1 w2@1 R1@1"), True
     for event in log.history if workload == "ordered" else ():
         if event["f"] == "write":
             f, request, response = "put", {"key": "k", "value": event["value"]}, {}
         else:
             f, request, response = "get", {"key": "k"}, {"entries": [["k", event["value"], None]]}
         event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
-    log.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
+    log.nodes.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
@@ -287,8 +292,8 @@ def analyze_with_crash(history: list[dict[str, Any]], crash_seconds: float) -> d
     """Returns the time of each signature that remains, in seconds."""
     plan = Plan(workloads=(history[0]["workload"],), system="my_store.py", nodes=1, faults=())
     log = create_empty_run_log(plan, ())
-    log.history, log.completed = history, True
-    log.exits["n1"] = [NodeExit(round(crash_seconds * SECOND), {})]
+    log.history, log.ending.completed = history, True
+    log.nodes.exits["n1"] = [NodeExit(round(crash_seconds * SECOND), {})]
     violations = [finding for finding in analyze_run(log).findings if finding.is_violation and finding.check != "exit"]
     return {compute_violation_signatures([finding])[0]: finding.at_ns / SECOND for finding in violations}
 
@@ -321,7 +326,7 @@ def test_follower_that_reads_locally_explains_why_the_leader_is_behind_it(first,
     log = create_empty_run_log(Plan(workloads=("append",), system="my_store.py", nodes=3, faults=()), ())
     log.history = make_history(f"w1@1 {first} r1@2 w2@1 r12@2 r1@1 R12@1 R12@2", "append")
     log.history[7]["type"] = "info"
-    log.elections, log.completed = [(-SECOND, "n1", 1)], True
+    log.nodes.elections, log.ending.completed = [(-SECOND, "n1", 1)], True
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature}
 
 

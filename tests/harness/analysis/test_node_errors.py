@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.node_exits import record_node_exit
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
@@ -16,6 +15,7 @@ from splitbrain.harness.diagnosis.signatures import (
 )
 from splitbrain.harness.failures.same_failure import has_repeat
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_campaign import find_mark_status
@@ -85,7 +85,7 @@ def test_node_may_panic_while_a_compound_fault_changes_a_clock(run, changes_cloc
 
 def test_only_the_node_that_a_compound_fault_removes_may_exit(run):
     run.add_fault("compound", "n3", 3, 5, "interrupted-removal")
-    run.log.fault_steps[0].resolved["leaving"] = ["n1"]
+    run.log.faults.steps[0].resolved["leaving"] = ["n1"]
     for node in ("n1", "n2"):
         run.exit_node(node, 4, PANIC, crashed=True)
     assert [finding.node for finding in run.analyze_findings()] == ["n2"]
@@ -93,26 +93,28 @@ def test_only_the_node_that_a_compound_fault_removes_may_exit(run):
 
 def test_request_that_removed_nobody_excuses_no_panic(run):
     run.add_fault("compound", "n3", 3, 5, "isolated-removal")
-    run.log.fault_steps[0].resolved["leaving"] = ["n1", "n2"]
-    run.log.fault_steps[-1].evidence["members_unchanged"] = True
+    run.log.faults.steps[0].resolved["leaving"] = ["n1", "n2"]
+    run.log.faults.steps[-1].evidence["members_unchanged"] = True
     run.exit_node("n1", 4, PANIC, crashed=True)
     assert [finding.node for finding in run.analyze_findings()] == ["n1"]
 
 
 def test_node_that_was_not_added_again_is_not_accused(run):
     run.add_fault("members", "n1", 3, 5)
-    run.log.fault_steps.pop()  # No recovery was seen.
-    run.log.fault_steps[0].resolved["leaving"] = ["n1"]
+    run.log.faults.steps.pop()  # No recovery was seen.
+    run.log.faults.steps[0].resolved["leaving"] = ["n1"]
     run.exit_node("n1", 4, PANIC, crashed=True)
-    run.log.unresponsive_nodes = [("register", "n1")]
+    run.log.final.unresponsive_nodes = [("register", "n1")]
     assert not any(finding.is_violation for finding in run.analyze_findings())
 
 
 def test_failed_start_gives_its_first_error_and_blames_no_fault(run):
     parameters = {"phase": "catch-up", "method": "kill before", "point": "create snap/*.snap"}
     run.log.schedule = (Fault("crash-1", "crash", "kill", ("one",), parameters, 0, 1),)
-    run.log.fault_steps.append(FaultProgress("crash-1", "bitten", 0, {"nodes": ["n2"]}, {"point": parameters["point"]}))
-    run.log.unresponsive_nodes = [("register", "n2")]
+    run.log.faults.steps.append(
+        FaultProgress("crash-1", "bitten", 0, {"nodes": ["n2"]}, {"point": parameters["point"]})
+    )
+    run.log.final.unresponsive_nodes = [("register", "n2")]
     run.outputs["n2"].mark_start()
     for seconds in (2, 4):
         run.exit_node("n2", seconds, PANIC, crashed=False)
@@ -157,7 +159,7 @@ def test_lack_of_the_hosts_resources_is_recognized_in_a_go_panic(run, error):
 
 
 def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(run):
-    run.log.unresponsive_nodes = [("register", node) for node in ("n1", "n2", "n3")]
+    run.log.final.unresponsive_nodes = [("register", node) for node in ("n1", "n2", "n3")]
     run.exit_node("n1", 1, "2024-01-02 03:04:05 FATAL cannot open /r/n1/data/0007.snap (index 7)\n", crashed=False)
     run.exit_node("n2", 2, "2025-11-12 13:14:15 FATAL cannot open /q/n2/data/00af.snap (index 175)\n", crashed=False)
     run.exit_node("n3", 3, "error: peer n1 is slow\n", crashed=False, code=-11)
@@ -175,10 +177,10 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
 
 @pytest.mark.parametrize("is_healed, outcome", [(True, "violation"), (False, "inconclusive")])
 def test_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
-    run.log.unresponsive_nodes = [("register", "n2")]
+    run.log.final.unresponsive_nodes = [("register", "n2")]
     if not is_healed:
         run.add_fault("pause", "n2", 1, 2)
-        run.log.fault_steps.pop()
+        run.log.faults.steps.pop()
     for node in ("n1", "n2"):
         run.write_output(node, 1, f"ERROR {node} has no metrics provider\n")
     run.write_output("n2", 2, "ERROR dial: connection refused\n[WRN] Error decrypting stream 7\n")
@@ -232,7 +234,7 @@ def test_run_is_inconclusive_if_the_node_with_a_flipped_bit_never_serves_again(r
     run.add_fault("rot", "n1", 3, 5)
     if exits:
         run.exit_node("n1", 20, PANIC, crashed=False)
-    run.log.unresponsive_nodes = [("register", "n1")]
+    run.log.final.unresponsive_nodes = [("register", "n1")]
     (finding,) = run.analyze_findings()
     assert (finding.outcome, finding.node) == ("inconclusive", "n1")
     assert "had been damaged" in format_finding_as_line(finding)
@@ -240,13 +242,17 @@ def test_run_is_inconclusive_if_the_node_with_a_flipped_bit_never_serves_again(r
 
 def test_flipped_bit_on_one_node_does_not_excuse_another_unresponsive_node(run):
     run.add_fault("rot", "n1", 3, 5)
-    run.log.unresponsive_nodes = [("register", "n1"), ("register", "n2")]
+    run.log.final.unresponsive_nodes = [("register", "n1"), ("register", "n2")]
     assert [(finding.outcome, finding.check) for finding in run.analyze_findings()] == [("violation", "liveness")]
 
 
 def test_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run):
     run.add_fault("rot", "n1", 3, 5)
-    run.log.unresponsive_nodes, run.log.unread_keys, run.log.final_read_count = [("register", "n1")], ["k"], 2
+    run.log.final.unresponsive_nodes, run.log.final.unread_keys, run.log.final.read_count = (
+        [("register", "n1")],
+        ["k"],
+        2,
+    )
     assert [(finding.outcome, finding.check) for finding in run.analyze_findings()] == [("violation", "liveness")]
 
 
@@ -336,7 +342,7 @@ def test_another_io_error_of_rust_is_not_the_same_violation(run):
 
 @pytest.mark.parametrize("cluster, outcome", [("local", "infrastructure"), ("external", "violation")])
 def test_full_disk_excuses_only_nodes_that_keep_their_data_on_it(run, cluster, outcome):
-    run.log.plan, run.log.was_disk_full = replace(run.log.plan, cluster=cluster), True
+    run.log.plan, run.log.machine.was_disk_full = replace(run.log.plan, cluster=cluster), True
     run.write_output("n2", 1, NIL)
     assert [finding.outcome for finding in run.analyze_findings()] == [outcome]
 
@@ -360,7 +366,7 @@ def test_error_signature_ignores_short_hexadecimal_number(epoch):
 
 @pytest.mark.parametrize("later, name", [("", ""), ("ERROR the log has a gap\n", "ERROR the log has a gap")])
 def test_routine_warning_does_not_name_a_node_that_does_not_serve(run, later, name):
-    run.log.unresponsive_nodes = [("register", "n2")]
+    run.log.final.unresponsive_nodes = [("register", "n2")]
     run.write_output("n2", 2, f'[WARN] no previous entry: error="not found"\n{later}')
     (finding,) = run.analyze_findings()
     assert finding.part == name

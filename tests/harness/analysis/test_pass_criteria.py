@@ -10,16 +10,23 @@ import pytest
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze
-from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
-from splitbrain.harness.analysis.run_log import RunLog, has_live_leader, is_membership_restored
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import OUTCOMES, Finding, worst_outcome
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
+from splitbrain.harness.record.client_errors import FailedOperation
+from splitbrain.harness.record.fault_history import has_live_leader, is_membership_restored
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import (
+    Ending,
+    Faults,
+    FinalReads,
+    Times,
+)
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -35,18 +42,17 @@ def make_passing_log() -> RunLog:
     log = RunLog(
         plan=PLAN,
         schedule=schedule,
-        fault_types=("partition", "kill"),
-        baseline_end_ns=3 * SECOND,
-        faults_end_ns=27 * SECOND,
-        final_read_count=12,
-        completed=True,
+        faults=Faults(types=("partition", "kill")),
+        times=Times(baseline_end_ns=3 * SECOND, faults_end_ns=27 * SECOND),
+        final=FinalReads(read_count=12),
+        ending=Ending(completed=True),
     )
     tenth = SECOND // 10
-    log.completions = [(at * tenth, name, f, "ok") for at in range(1, 280) for name, f in KINDS]
-    log.elections = [(-tenth, "n1", 1)]
+    log.operations.completions = [(at * tenth, name, f, "ok") for at in range(1, 280) for name, f in KINDS]
+    log.nodes.elections = [(-tenth, "n1", 1)]
     for fault in schedule:
-        resolved = {"leader": log.elections[-1][1], "nodes": [log.elections[-1][1]]}
-        log.fault_steps += [
+        resolved = {"leader": log.nodes.elections[-1][1], "nodes": [log.nodes.elections[-1][1]]}
+        log.faults.steps += [
             FaultProgress(fault.id, "requested", fault.at),
             FaultProgress(fault.id, "installed", fault.at, resolved),
             FaultProgress(fault.id, "bitten", fault.at + tenth),
@@ -54,7 +60,7 @@ def make_passing_log() -> RunLog:
             FaultProgress(fault.id, "heal-shown", fault.until + tenth),
         ]
         if fault.family == "kill":
-            log.elections.append((fault.at + 5 * tenth, "n2", len(log.elections) + 1))
+            log.nodes.elections.append((fault.at + 5 * tenth, "n2", len(log.nodes.elections) + 1))
     return log
 
 
@@ -75,7 +81,7 @@ def test_run_that_meets_all_criteria_passes() -> None:
 
 def test_pass_without_faults_says_that_there_were_none() -> None:
     log = make_passing_log()
-    log.schedule, log.fault_types, log.fault_steps = (), (), []
+    log.schedule, log.faults.types, log.faults.steps = (), (), []
     assert decide_outcome(log) == (
         "pass",
         "linearizable; the run had no faults, and every coverage requirement was met",
@@ -84,7 +90,7 @@ def test_pass_without_faults_says_that_there_were_none() -> None:
 
 def test_faults_that_never_take_effect_are_inconclusive() -> None:
     log = make_passing_log()
-    log.fault_steps = [step for step in log.fault_steps if step.phase == "requested"]
+    log.faults.steps = [step for step in log.faults.steps if step.phase == "requested"]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "partition-1 (halves, leader in the minority) took effect: required evidence, observed none\n" in reasons
@@ -93,7 +99,7 @@ def test_faults_that_never_take_effect_are_inconclusive() -> None:
 def test_every_fault_must_take_effect_and_heal() -> None:
     for fault, phase in itertools.product(make_passing_log().schedule, ("bitten", "heal-shown")):
         log = make_passing_log()
-        log.fault_steps = [step for step in log.fault_steps if (step.fault, step.phase) != (fault.id, phase)]
+        log.faults.steps = [step for step in log.faults.steps if (step.fault, step.phase) != (fault.id, phase)]
         outcome, reasons = decide_outcome(log)
         assert outcome == "inconclusive"
         assert fault.id in reasons
@@ -106,7 +112,7 @@ def test_gap_in_node_events_is_inconclusive() -> None:
 
 def test_run_without_successful_operations_is_inconclusive() -> None:
     log = make_passing_log()
-    log.completions = [(end, workload, f, "info") for end, workload, f, _ in log.completions]
+    log.operations.completions = [(end, workload, f, "info") for end, workload, f, _ in log.operations.completions]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "register write operations answered before the faults: required at least 5, observed 0" in reasons
@@ -115,26 +121,26 @@ def test_run_without_successful_operations_is_inconclusive() -> None:
 
 def fail_writes(log, error, since, until):
     """Turns the register writes of a period into failures with that error."""
-    for index, (end, workload, f, _) in enumerate(log.completions):
+    for index, (end, workload, f, _) in enumerate(log.operations.completions):
         if (workload, f) == ("register", "write") and since < end <= until:
-            log.completions[index] = end, workload, f, "info"
-            log.failed.append(FailedOperation(end, workload, f, (OperationAttempt("n1", error=error),)))
+            log.operations.completions[index] = end, workload, f, "info"
+            log.operations.failed.append(FailedOperation(end, workload, f, (OperationAttempt("n1", error=error),)))
 
 
 @pytest.mark.parametrize("error, advice", [("timeout", ["use a lower --rate"]), ("permission denied", [])])
 def test_lower_rate_is_advised_only_for_timeouts_during_the_baseline(error, advice):
     log = make_passing_log()
-    fail_writes(log, error, 0, log.baseline_end_ns)
+    fail_writes(log, error, 0, log.times.baseline_end_ns)
     (missed,) = (criterion for criterion in evaluate_pass_criteria(log) if not criterion.met)
     assert missed.advice.splitlines() == advice
 
 
 def test_higher_rate_is_advised_only_if_too_few_operations_were_sent():
     log = make_passing_log()
-    log.completions = log.completions[::7]
+    log.operations.completions = log.operations.completions[::7]
     assert "use a higher --rate" in decide_outcome(log)[1]
     log = make_passing_log()
-    fail_writes(log, "timeout", log.baseline_end_ns, log.faults_end_ns)
+    fail_writes(log, "timeout", log.times.baseline_end_ns, log.times.faults_end_ns)
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "--rate" not in reasons
@@ -144,8 +150,10 @@ def test_higher_rate_is_advised_only_if_too_few_operations_were_sent():
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_kind_of_operation_must_succeed_under_faults(kind: tuple[str, str]) -> None:
     log = make_passing_log()
-    log.completions = [
-        completion for completion in log.completions if completion[1:3] != kind or completion[0] <= log.baseline_end_ns
+    log.operations.completions = [
+        completion
+        for completion in log.operations.completions
+        if completion[1:3] != kind or completion[0] <= log.times.baseline_end_ns
     ]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
@@ -154,9 +162,9 @@ def test_every_kind_of_operation_must_succeed_under_faults(kind: tuple[str, str]
 
 def test_failed_operations_do_not_count_as_successes_under_faults() -> None:
     log = make_passing_log()
-    log.completions = [
-        (at, workload, f, "fail" if f == "write" and at > log.baseline_end_ns else type_)
-        for at, workload, f, type_ in log.completions
+    log.operations.completions = [
+        (at, workload, f, "fail" if f == "write" and at > log.times.baseline_end_ns else type_)
+        for at, workload, f, type_ in log.operations.completions
     ]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
@@ -166,8 +174,8 @@ def test_failed_operations_do_not_count_as_successes_under_faults() -> None:
 def test_unsupported_fault_is_inconclusive() -> None:
     log = make_passing_log()
     refused = next(fault for fault in log.schedule if fault.family == "partition")
-    log.fault_steps = [step for step in log.fault_steps if step.fault != refused.id]
-    log.fault_steps += [FaultProgress(refused.id, phase, refused.at) for phase in ("requested", "refused")]
+    log.faults.steps = [step for step in log.faults.steps if step.fault != refused.id]
+    log.faults.steps += [FaultProgress(refused.id, phase, refused.at) for phase in ("requested", "refused")]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert refused.id in reasons
@@ -175,7 +183,7 @@ def test_unsupported_fault_is_inconclusive() -> None:
 
 def test_leader_kills_without_elections_are_inconclusive() -> None:
     log = make_passing_log()
-    log.elections = log.elections[:1]
+    log.nodes.elections = log.nodes.elections[:1]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "elections after kills of the leader" in reasons
@@ -183,7 +191,7 @@ def test_leader_kills_without_elections_are_inconclusive() -> None:
 
 def test_election_in_an_old_term_does_not_count() -> None:
     log = make_passing_log()
-    log.elections = [(at, node, 1) for at, node, _ in log.elections]
+    log.nodes.elections = [(at, node, 1) for at, node, _ in log.nodes.elections]
     assert decide_outcome(log)[0] == "inconclusive"
 
 
@@ -196,9 +204,9 @@ def test_elections_long_after_a_kill_do_not_count_for_that_kill() -> None:
     log = make_passing_log()
     kills = list_leader_kills(log)
     assert len(kills) > 1
-    log.elections = [(-1, "n1", 1), *((fault.until + 4 * SECOND, "n1", 2 + at) for at, fault in enumerate(kills))]
-    log.fault_steps = [
-        msgspec.structs.replace(step, resolved={"leader": "n1", "nodes": ["n1"]}) for step in log.fault_steps
+    log.nodes.elections = [(-1, "n1", 1), *((fault.until + 4 * SECOND, "n1", 2 + at) for at, fault in enumerate(kills))]
+    log.faults.steps = [
+        msgspec.structs.replace(step, resolved={"leader": "n1", "nodes": ["n1"]}) for step in log.faults.steps
     ]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
@@ -210,7 +218,7 @@ def test_elections_long_after_a_kill_do_not_count_for_that_kill() -> None:
 def test_kill_of_a_substitute_does_not_count_as_a_leader_kill() -> None:
     log = make_passing_log()
     substitute = {"leader": "n1", "nodes": ["n5"], "stands_in_for_leader": "n5"}
-    log.fault_steps = [msgspec.structs.replace(step, resolved=substitute) for step in log.fault_steps]
+    log.faults.steps = [msgspec.structs.replace(step, resolved=substitute) for step in log.faults.steps]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "elections after kills of the leader: required at least 1, observed none: no kill hit the leader" in reasons
@@ -223,11 +231,11 @@ def test_election_counts_for_a_stop_only_if_it_follows_the_signal(election_offse
     fault = msgspec.structs.replace(list_leader_kills(log)[0], family="stop", kind="stop")
     resolved = {"leader": "n1", "nodes": ["n1"]}
     log.schedule = (fault,)
-    log.fault_steps = [
+    log.faults.steps = [
         FaultProgress(fault.id, "requested", fault.at - SECOND, resolved),
         FaultProgress(fault.id, "installed", fault.at + SECOND // 10, resolved, {"signal_seconds": 0.1}),
     ]
-    log.elections = [(-1, "n1", 1), (fault.at + round(election_offset_seconds * SECOND), "n2", 2)]
+    log.nodes.elections = [(-1, "n1", 1), (fault.at + round(election_offset_seconds * SECOND), "n2", 2)]
     is_met_by_name = {criterion.name: criterion.met for criterion in evaluate_pass_criteria(log)}
     assert is_met_by_name["elections after kills of the leader"] == (election_offset_seconds > 0)
 
@@ -237,11 +245,11 @@ def test_half_of_the_killed_leaders_must_be_replaced() -> None:
     kills = list_leader_kills(log)
     for count in range(len(kills) + 1):
         log = make_passing_log()
-        log.elections = [(-1, "n1", 1)]
-        log.fault_steps = [
-            msgspec.structs.replace(step, resolved={"leader": "n1", "nodes": ["n1"]}) for step in log.fault_steps
+        log.nodes.elections = [(-1, "n1", 1)]
+        log.faults.steps = [
+            msgspec.structs.replace(step, resolved={"leader": "n1", "nodes": ["n1"]}) for step in log.faults.steps
         ]
-        log.elections += [(fault.at + 1, "n1", 2 + at) for at, fault in enumerate(kills[:count])]
+        log.nodes.elections += [(fault.at + 1, "n1", 2 + at) for at, fault in enumerate(kills[:count])]
         (criterion,) = [
             criterion
             for criterion in evaluate_pass_criteria(log)
@@ -253,9 +261,9 @@ def test_half_of_the_killed_leaders_must_be_replaced() -> None:
 def test_reads_must_succeed_during_partitions() -> None:
     log = make_passing_log()
     partitions = [(fault.at, fault.until) for fault in log.schedule if fault.family == "partition"]
-    log.completions = [
+    log.operations.completions = [
         completion
-        for completion in log.completions
+        for completion in log.operations.completions
         if not any(start_ns < completion[0] <= end_ns for start_ns, end_ns in partitions)
     ]
     outcome, reasons = decide_outcome(log)
@@ -266,18 +274,18 @@ def test_reads_must_succeed_during_partitions() -> None:
 def test_attainable_criteria_name_the_fault_type_that_they_need() -> None:
     assert find_criteria_needing_longer_run(make_passing_log()) == {}
     log = make_passing_log()
-    log.elections = log.elections[:1]
+    log.nodes.elections = log.nodes.elections[:1]
     assert [(criterion.name, family) for criterion, family in find_criteria_needing_longer_run(log).items()] == [
         ("elections after kills of the leader", "kill"),
         ("leaders replaced while they slept or were cut off", "partition"),
     ]
-    log.fault_types = ("partition", "kill", "pause")
+    log.faults.types = ("partition", "kill", "pause")
     assert list(find_criteria_needing_longer_run(log).values()) == ["pause", "kill", "partition"]
     partitions = [(fault.at, fault.until) for fault in log.schedule if fault.family == "partition"]
     log = make_passing_log()
-    log.completions = [
+    log.operations.completions = [
         completion
-        for completion in log.completions
+        for completion in log.operations.completions
         if not any(start_ns < completion[0] <= end_ns for start_ns, end_ns in partitions)
     ]
     assert list(find_criteria_needing_longer_run(log).values()) == ["partition"]
@@ -286,13 +294,15 @@ def test_attainable_criteria_name_the_fault_type_that_they_need() -> None:
 def test_no_criteria_are_attainable_if_the_run_cannot_pass() -> None:
     """More faults cannot make up for a fault without effect, nor for a baseline with too few operations."""
     log = make_passing_log()
-    log.elections = log.elections[:1]
+    log.nodes.elections = log.nodes.elections[:1]
     assert find_criteria_needing_longer_run(log)
-    log.fault_steps.append(FaultProgress(log.schedule[0].id, "not-bitten", 5 * SECOND))
+    log.faults.steps.append(FaultProgress(log.schedule[0].id, "not-bitten", 5 * SECOND))
     assert find_criteria_needing_longer_run(log) == {}
     log = make_passing_log()
-    log.elections = log.elections[:1]
-    log.completions = [completion for completion in log.completions if completion[0] > log.baseline_end_ns]
+    log.nodes.elections = log.nodes.elections[:1]
+    log.operations.completions = [
+        completion for completion in log.operations.completions if completion[0] > log.times.baseline_end_ns
+    ]
     assert find_criteria_needing_longer_run(log) == {}
 
 
@@ -300,13 +310,13 @@ def test_latest_leader_is_live_until_it_is_killed() -> None:
     log = make_passing_log()
     assert has_live_leader(log)
     (*_, last) = (fault for fault in log.schedule if fault.family == "kill")
-    log.fault_steps.append(FaultProgress(last.id, "installed", 28 * SECOND, {"nodes": [log.elections[-1][1]]}))
+    log.faults.steps.append(FaultProgress(last.id, "installed", 28 * SECOND, {"nodes": [log.nodes.elections[-1][1]]}))
     assert not has_live_leader(log)
-    log.elections.append((29 * SECOND, "n2", 99))
+    log.nodes.elections.append((29 * SECOND, "n2", 99))
     assert has_live_leader(log)
-    log.fault_steps.append(FaultProgress(last.id, "installed", 30 * SECOND, {"nodes": ["n2"]}))
+    log.faults.steps.append(FaultProgress(last.id, "installed", 30 * SECOND, {"nodes": ["n2"]}))
     assert not has_live_leader(log)
-    log.elections.append((31 * SECOND, "n2", 99))  # A store without terms reports the same term again.
+    log.nodes.elections.append((31 * SECOND, "n2", 99))  # A store without terms reports the same term again.
     assert has_live_leader(log)
 
 
@@ -316,8 +326,8 @@ def mark_not_reached(log: RunLog, *names: str) -> RunLog:
         msgspec.structs.replace(fault, at=Trigger(on="cut", nth=9)) if fault.id in names else fault
         for fault in log.schedule
     )
-    log.fault_steps = [step for step in log.fault_steps if step.fault not in names]
-    log.fault_steps += [FaultProgress(name, "not-reached", log.faults_end_ns) for name in names]
+    log.faults.steps = [step for step in log.faults.steps if step.fault not in names]
+    log.faults.steps += [FaultProgress(name, "not-reached", log.times.faults_end_ns) for name in names]
     return log
 
 
@@ -344,8 +354,8 @@ def test_at_least_one_timed_leader_kill_must_start() -> None:
     for started_count in (0, 1):
         log = make_passing_log()
         late = leaders[started_count:]
-        log.fault_steps = [step for step in log.fault_steps if step.fault not in late]
-        log.fault_steps += [FaultProgress(fault_id, "not-reached", log.faults_end_ns) for fault_id in late]
+        log.faults.steps = [step for step in log.faults.steps if step.fault not in late]
+        log.faults.steps += [FaultProgress(fault_id, "not-reached", log.times.faults_end_ns) for fault_id in late]
         outcome, reasons = decide_outcome(log)
         assert outcome == ("pass" if started_count else "inconclusive")
         missed = "elections after kills of the leader: required at least 1, observed none: no kill hit the leader"
@@ -354,7 +364,7 @@ def test_at_least_one_timed_leader_kill_must_start() -> None:
 
 def test_unreached_fault_does_not_prevent_a_liveness_violation() -> None:
     log = mark_not_reached(make_passing_log(), "partition-2")
-    log.unread_keys = ["r4"]
+    log.final.unread_keys = ["r4"]
     outcome, reasons = decide_outcome(log)
     assert outcome == "violation"
     assert reasons.startswith("liveness: ")
@@ -363,23 +373,27 @@ def test_unreached_fault_does_not_prevent_a_liveness_violation() -> None:
 def test_election_after_a_kill_without_end_time_counts_until_the_faults_end() -> None:
     log = make_passing_log()
     log.schedule = tuple(msgspec.structs.replace(fault, until=Trigger(on="cut")) for fault in log.schedule)
-    log.fault_steps = [step for step in log.fault_steps if step.phase != "healed"]
+    log.faults.steps = [step for step in log.faults.steps if step.phase != "healed"]
     assert "elections after kills" not in decide_outcome(log)[1]
 
 
 def make_log_without_baseline() -> RunLog:
     """Returns the log of a short run without a baseline, as a seed search makes them."""
     log = make_passing_log()
-    log.baseline_end_ns = 0
-    log.completions = [(5, "register", "read", "ok"), (6, "append", "append", "ok"), (7, "append", "read", "fail")]
-    log.elections = []
+    log.times.baseline_end_ns = 0
+    log.operations.completions = [
+        (5, "register", "read", "ok"),
+        (6, "append", "append", "ok"),
+        (7, "append", "read", "fail"),
+    ]
+    log.nodes.elections = []
     return log
 
 
 def test_without_baseline_each_workload_needs_one_success() -> None:
     assert decide_outcome(make_log_without_baseline())[0] == "pass"
     log = make_log_without_baseline()
-    log.completions = log.completions[::2]
+    log.operations.completions = log.operations.completions[::2]
     assert decide_outcome(log) == (
         "inconclusive",
         "not earned: append operations answered: required at least 1, observed 0",
@@ -389,14 +403,14 @@ def test_without_baseline_each_workload_needs_one_success() -> None:
 def test_without_baseline_one_fault_must_take_effect_and_all_must_heal() -> None:
     log = make_log_without_baseline()
     first = log.schedule[0].id
-    log.fault_steps = [step for step in log.fault_steps if step.phase != "bitten" or step.fault == first]
+    log.faults.steps = [step for step in log.faults.steps if step.phase != "bitten" or step.fault == first]
     message = "linearizable; every fault recovered, and every coverage requirement was met"
     assert decide_outcome(log) == ("pass", message)
-    log.fault_steps = [step for step in log.fault_steps if step.phase != "bitten"]
+    log.faults.steps = [step for step in log.faults.steps if step.phase != "bitten"]
     message = "not earned: faults that took effect: required at least 1, observed 0; use another --seed"
     assert decide_outcome(log) == ("inconclusive", message)
     log = make_log_without_baseline()
-    log.fault_steps = [step for step in log.fault_steps if (step.fault, step.phase) != (first, "heal-shown")]
+    log.faults.steps = [step for step in log.faults.steps if (step.fault, step.phase) != (first, "heal-shown")]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert first in reasons
@@ -404,7 +418,7 @@ def test_without_baseline_one_fault_must_take_effect_and_all_must_heal() -> None
 
 def test_requested_fault_type_without_a_scheduled_fault_is_inconclusive() -> None:
     log = make_passing_log()
-    log.fault_types = ("partition", "kill", "pause")
+    log.faults.types = ("partition", "kill", "pause")
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "pause faults" in reasons
@@ -412,17 +426,17 @@ def test_requested_fault_type_without_a_scheduled_fault_is_inconclusive() -> Non
 
 def test_run_without_final_reads_is_inconclusive() -> None:
     log = make_passing_log()
-    log.final_read_count = 0
+    log.final.read_count = 0
     assert decide_outcome(log)[0] == "inconclusive"
 
 
 def test_unread_key_is_a_liveness_violation_unless_the_harness_stalled() -> None:
     log = make_passing_log()
-    log.unread_keys = ["r4"]
+    log.final.unread_keys = ["r4"]
     outcome, reasons = decide_outcome(log)
     assert outcome == "violation"
     assert "liveness" in reasons
-    log.worst_stall_ns = 3 * SECOND
+    log.machine.worst_stall_ns = 3 * SECOND
     assert decide_outcome(log)[0] == "inconclusive"
 
 
@@ -436,12 +450,12 @@ def test_unread_key_is_a_liveness_violation_unless_the_harness_stalled() -> None
 def test_unhealed_fault_prevents_a_liveness_violation(phase: str, expected_outcome: str, message: str) -> None:
     for fault in make_passing_log().schedule:
         log = make_passing_log()
-        log.unread_keys = ["r4"]
-        log.fault_steps = [
+        log.final.unread_keys = ["r4"]
+        log.faults.steps = [
             FaultProgress(step.fault, phase, step.at, evidence={"reason": "no such link"})
             if (step.fault, step.phase) == (fault.id, "heal-shown")
             else step
-            for step in log.fault_steps
+            for step in log.faults.steps
         ]
         outcome, reasons = decide_outcome(log)
         assert outcome == expected_outcome
@@ -452,8 +466,8 @@ def test_unhealed_fault_prevents_a_liveness_violation(phase: str, expected_outco
 
 def test_failed_heal_is_reported_even_if_all_reads_succeeded() -> None:
     log = make_passing_log()
-    last = log.fault_steps.pop()
-    log.fault_steps.append(FaultProgress(last.fault, "heal-failed", last.at))
+    last = log.faults.steps.pop()
+    log.faults.steps.append(FaultProgress(last.fault, "heal-failed", last.at))
     assert decide_outcome(log)[0] == "infrastructure"
 
 
@@ -462,7 +476,7 @@ def test_failed_heal_is_reported_even_if_all_reads_succeeded() -> None:
 )
 def test_other_failure_prevents_a_liveness_violation(check: str, expected_outcome: str) -> None:
     log = make_passing_log()
-    log.unread_keys = ["r4"]
+    log.final.unread_keys = ["r4"]
     log.findings = [Finding(expected_outcome, check, evidence="n3: assertion failed: two leaders")]
     outcome, reasons = decide_outcome(log)
     assert outcome == expected_outcome
@@ -473,7 +487,7 @@ def test_other_failure_prevents_a_liveness_violation(check: str, expected_outcom
 @pytest.mark.parametrize("unread_keys, error", [(["r4"], "no leader"), ([], "still loading")])
 def test_liveness_violation_quotes_the_error_of_the_missing_reads(unread_keys: list[str], error: str) -> None:
     log = make_passing_log()
-    log.unread_keys, log.unresponsive_nodes = unread_keys, [("register", "n4")]
+    log.final.unread_keys, log.final.unresponsive_nodes = unread_keys, [("register", "n4")]
     log.recovery.start_ns = 28 * SECOND
     for count, seconds, f, node, message in [
         (3, 10, "read", "n4", "during a fault"),
@@ -482,18 +496,18 @@ def test_liveness_violation_quotes_the_error_of_the_missing_reads(unread_keys: l
         (1, 29, "read", "n4", "still loading"),
     ]:
         attempt = OperationAttempt(node, error=message)
-        log.failed += count * [FailedOperation(seconds * SECOND, "register", f, (attempt,))]
+        log.operations.failed += count * [FailedOperation(seconds * SECOND, "register", f, (attempt,))]
     assert f"the most frequent error: {error};" in decide_outcome(log)[1]
     assert ("1 of 12 final reads" in decide_outcome(log)[1]) == bool(unread_keys)
 
 
 def test_unresponsive_node_is_a_liveness_violation_unless_the_harness_stalled() -> None:
     log = make_passing_log()
-    log.unresponsive_nodes = [("register", "n4")]
+    log.final.unresponsive_nodes = [("register", "n4")]
     outcome, reasons = decide_outcome(log)
     assert outcome == "violation"
     assert "n4 served no read of register" in reasons
-    log.worst_stall_ns = 3 * SECOND
+    log.machine.worst_stall_ns = 3 * SECOND
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "required 1 of each workload answered or redirected by each, observed n4 answered none" in reasons
@@ -501,9 +515,9 @@ def test_unresponsive_node_is_a_liveness_violation_unless_the_harness_stalled() 
 
 def test_safety_violation_outranks_all_other_findings() -> None:
     log = make_passing_log()
-    log.fault_steps = []
+    log.faults.steps = []
     log.findings = [Finding("infrastructure", "exit", evidence="n3 died")]
-    log.interrupted = True
+    log.ending.interrupted = True
     verdicts = {"register": ("unknown", "out of time"), "append": ("invalid", "element 4 was lost")}
     outcome, reasons = decide_outcome(log, verdicts)
     assert outcome == "violation"
@@ -511,7 +525,12 @@ def test_safety_violation_outranks_all_other_findings() -> None:
 
 
 def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
-    log = RunLog(msgspec.structs.replace(PLAN, workloads=("g-set",)), (), 0, 0, completed=True)
+    log = RunLog(
+        plan=msgspec.structs.replace(PLAN, workloads=("g-set",)),
+        schedule=(),
+        times=Times(baseline_end_ns=0, faults_end_ns=0),
+        ending=Ending(completed=True),
+    )
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
     findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking})
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
@@ -524,7 +543,9 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
 def test_any_success_counts_during_partitions_if_the_workload_never_reads() -> None:
     log = make_passing_log()
     log.plan = msgspec.structs.replace(PLAN, workloads=("unique-ids",))
-    log.completions = [(at, "unique-ids", "generate", type_) for at, _, _, type_ in log.completions]
+    log.operations.completions = [
+        (at, "unique-ids", "generate", type_) for at, _, _, type_ in log.operations.completions
+    ]
     assert decide_outcome(log)[0] == "pass"
 
 
@@ -569,10 +590,10 @@ def test_plan_with_too_few_operations_gets_a_warning_with_advice() -> None:
 def test_only_chaos_ignores_a_fault_whose_targets_were_down(is_chaos, evidence, expected) -> None:
     log = make_passing_log()
     if is_chaos:
-        log.baseline_end_ns = 0
+        log.times.baseline_end_ns = 0
     fault = log.schedule[0]
-    log.fault_steps = [step for step in log.fault_steps if step.fault != fault.id or step.phase == "requested"]
-    log.fault_steps.append(FaultProgress(fault.id, "failed", fault.until, evidence=evidence))
+    log.faults.steps = [step for step in log.faults.steps if step.fault != fault.id or step.phase == "requested"]
+    log.faults.steps.append(FaultProgress(fault.id, "failed", fault.until, evidence=evidence))
     assert decide_outcome(log)[0] == expected
 
 
@@ -605,5 +626,5 @@ def test_membership_is_not_restored_until_the_heal_is_confirmed(family: str) -> 
     first = log.schedule[0]
     log.schedule = (msgspec.structs.replace(first, family=family), *log.schedule[1:])
     assert is_membership_restored(log)
-    log.fault_steps = [step for step in log.fault_steps if (step.fault, step.phase) != (first.id, "heal-shown")]
+    log.faults.steps = [step for step in log.faults.steps if (step.fault, step.phase) != (first.id, "heal-shown")]
     assert not is_membership_restored(log)

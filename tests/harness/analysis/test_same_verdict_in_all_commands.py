@@ -165,7 +165,7 @@ def test_all_commands_give_a_history_the_same_verdict(
         for event in events:
             loop.recording.append_history_event(dict(event))
         loop.recording.close()
-        loop.log.completed = True
+        loop.log.ending.completed = True
 
     monkeypatch.setattr(sim_run, "drive_simulated_run", record_history)
     monkeypatch.setattr(simulated_cluster_session, "drive_simulated_run", record_history)

@@ -4,7 +4,7 @@ import json
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.excused_crashes import ExcusedCrash
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.nodes.crashes.record import CrashKind
 from tests.support.harness.fake_campaign import FakeRunner, run_nightly_campaign
 

@@ -35,12 +35,12 @@ def test_seed_has_the_same_trace_in_memory_with_a_folder_and_from_its_stored_sce
     tmp_path: Path, seed: int
 ) -> None:
     plan = make_chaos_plan(seed, out=str(tmp_path))
-    trace_hash = simulate(generate_scenario(plan)).log.trace_hash
+    trace_hash = simulate(generate_scenario(plan)).log.ending.trace_hash
     record = run_plan(plan, SilentProgress(), report=False)
     assert record.trace_hash == trace_hash
     stored = msgspec.json.decode((Path(record.run) / "scenario.json").read_bytes(), type=Scenario)
     assert stored.operations
-    assert simulate(stored).log.trace_hash == trace_hash
+    assert simulate(stored).log.ending.trace_hash == trace_hash
 
 
 @pytest.mark.thorough
@@ -50,8 +50,8 @@ def test_salt_changes_the_trace_but_not_the_operations() -> None:
     original = simulate(generated)
     scenario = build_replay_scenario(generated, original.log, None)
     salted = [simulate(replace(scenario, salt=salt)) for salt in (1, 1, 2)]
-    assert salted[0].log.trace_hash == salted[1].log.trace_hash
-    assert len({original.log.trace_hash, salted[0].log.trace_hash, salted[2].log.trace_hash}) == 3
+    assert salted[0].log.ending.trace_hash == salted[1].log.ending.trace_hash
+    assert len({original.log.ending.trace_hash, salted[0].log.ending.trace_hash, salted[2].log.ending.trace_hash}) == 3
     assert scenario.operations
     for simulation in salted:
         invoked = [(op.worker, op.f, op.key, op.value) for op in extract_operations_to_replay(simulation.history)]

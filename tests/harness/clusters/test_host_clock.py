@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from splitbrain.harness.analysis.run_log import ClockStep
 from splitbrain.harness.clusters import host_clock
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
+from splitbrain.harness.record.subjects import ClockStep
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_run import ScriptedRun
 
@@ -31,7 +31,7 @@ def test_steps_are_found_and_preemption_is_none(monkeypatch):
 )
 def test_step_counts_as_a_clock_fault(tmp_path, seconds, output, is_excused):
     run = ScriptedRun(tmp_path)
-    run.log.clock_steps.append(ClockStep(4 * SECOND, 4 * SECOND, -3 * SECOND))
+    run.log.machine.clock_steps.append(ClockStep(4 * SECOND, 4 * SECOND, -3 * SECOND))
     run.exit_node("n1", seconds, output, crashed=True)
     assert bool(run.analyze_findings()) != is_excused
     assert measure_seconds_since_clock_fault(run.log, (), 6 * SECOND) == 2

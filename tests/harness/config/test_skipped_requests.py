@@ -10,7 +10,6 @@ from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.protocol_clients.base import ProtocolClient
 from splitbrain.harness.analysis.caveats import list_caveats
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.config.load_variation import list_flexible_workloads, list_optional_requests
@@ -19,6 +18,7 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.config.user_workloads import register_workload_file
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.run_facts import collect_run_facts
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.damage import name_damage
@@ -18,6 +17,7 @@ from splitbrain.harness.diagnosis.links import Link, RunFacts
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
 
 FACTS = RunFacts(
@@ -195,7 +195,7 @@ def test_divergence_dates_from_a_dispute_that_shows_only_after_an_election(
 def test_exits_explain_an_outage_only_without_a_majority(exited: str, unresponsive: str, signatures: str) -> None:
     findings = [*(f"exit {node} - 1-1" for node in exited.split()), "liveness n3 - 9-9"]
     log = create_empty_run_log(Plan(nodes=3, faults=()), ())
-    log.unresponsive_nodes = [("register", node) for node in unresponsive.split()]
+    log.final.unresponsive_nodes = [("register", node) for node in unresponsive.split()]
     assert list_signatures(",".join(findings), collect_run_facts(log, list(map(parse_finding, findings)))) == signatures
 
 

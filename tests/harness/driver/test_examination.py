@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.examined_keys import list_examined_keys
-from splitbrain.harness.analysis.replica_comparison import ReadReplica
-from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.driver.replica_comparison import ReadReplica
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
@@ -42,7 +42,7 @@ def run_store(
     cluster.respond = lambda request, state: respond(request, state, cluster.now() / SECOND)
     loop = create_run_loop_state(plan, cluster, recording, log, SilentProgress())
     loop.read_replica = read_replica
-    log.expected_signatures, log.is_hurried = {"updates-diverged"}, is_hurried
+    log.expected.signatures, log.expected.is_hurried = {"updates-diverged"}, is_hurried
     loop.latest_end_ns = loop.end_ns
     loop.has_found_violation = lambda: stops and cluster.now() >= STOP_SECONDS * SECOND
     run_all_test_phases(loop)

@@ -67,7 +67,7 @@ def test_a_new_leader_serves_reads_before_any_update(target):
     before = [event for event in updates if event["t"] <= killed_ns]
     assert 2 * sum(event["type"] == "invoke" for event in before) == len(before), "an update was still open"
     resumed_ns = updates[len(before)]["t"]
-    assert resumed_ns < log.faults_end_ns
+    assert resumed_ns < log.times.faults_end_ns
     reads = [event for event in log.history if killed_ns < event["t"] <= resumed_ns and event["type"] == "ok"]
     assert len(reads) >= 20
     last = next(event for event in reversed(before) if event["type"] == "ok" and event["workload"] == "append")
@@ -76,12 +76,12 @@ def test_a_new_leader_serves_reads_before_any_update(target):
 
 def test_a_violation_stops_the_run_only_after_the_next_update(monkeypatch):
     def drive(loop, *arguments):
-        loop.has_found_violation = lambda: bool(loop.log.fault_steps)
+        loop.has_found_violation = lambda: bool(loop.log.faults.steps)
         drive_simulated_run(loop, *arguments)
 
     monkeypatch.setattr("splitbrain.harness.sim.run.drive_simulated_run", drive)
     log, killed_ns = simulate_failover(("append",), "leader")
-    assert log.stopped_at_violation
+    assert log.ending.stopped_at_violation
     assert any(event["t"] > killed_ns and (event["f"], event["type"]) == ("append", "ok") for event in log.history)
 
 

@@ -10,8 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.final_state import order_independent_repr
-from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import Fault, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
@@ -24,9 +22,11 @@ from splitbrain.harness.driver.scenario import (
 )
 from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.search.follow_ups import prepare_follow_ups
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.text import order_independent_repr
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
@@ -91,7 +91,7 @@ def test_store_may_refuse_reads_until_an_update_and_its_run_can_be_replayed() ->
 
     log = run_store(respond)
     assert analyze_run(log).outcome == "pass"
-    log.faults_delayed = True
+    log.faults.were_delayed = True
     stored = encode_scenario(build_replay_scenario(generate_scenario(PLAN), log, None))
     assert list(map(is_final_restart, validate_scenario(decode_scenario(stored), "it").faults)) == [False, True]
 

@@ -3,11 +3,11 @@
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import STATUS_OK, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
@@ -55,6 +55,6 @@ def test_dead_store_is_waited_for_only_once(promises):
 
 def test_store_that_returns_late_or_only_for_reads_gets_its_final_reads():
     log, violations = run_failing_store(lambda _, seconds: seconds > 15, workloads=("append",))
-    assert (violations, log.unread_keys) == ([], [])
+    assert (violations, log.final.unread_keys) == ([], [])
     log, violations = run_failing_store(lambda request, _: request.f != "append", workloads=("append",))
-    assert (violations, log.unread_keys) == (["updates"], [])
+    assert (violations, log.final.unread_keys) == (["updates"], [])

@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_log import build_fault_schedule_for_replay, create_empty_run_log
 from splitbrain.harness.cluster import Fault, RareEffect
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.record.fault_history import build_fault_schedule_for_replay
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster

@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Completion, Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.changed_keys import ChangedKeys
@@ -14,6 +13,7 @@ from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.load_planner import plan_varied_load
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
@@ -92,7 +92,7 @@ def test_the_changed_keys_are_read_before_the_next_fault_and_before_they_change_
     assert "delete" in missed.values()
     assert missed.keys() <= {event["key"] for event in reads}
     assert starts_ns["handover"] < CAUGHT_UP_NS + 200 * MILLISECOND
-    assert log.inspections == 1
+    assert log.operations.inspections == 1
     assert "promotion" not in starts_ns
     unread = set(missed)
     for event in log.history[log.history.index(reads[0]) :]:
@@ -160,14 +160,14 @@ def test_a_correct_store_survives_inspections_of_many_workloads():
     relapse = Fault("compound-1", "compound", "relapse", ("all",), {"order": NODES, "seed": 1}, SECOND, 7 * SECOND)
     plan = replace(PLAN, cluster="sim", seconds=8, rate=60, workloads=workloads, scheduled_faults=(relapse,))
     result = simulate(generate_scenario(plan))
-    assert result.log.inspections >= 2
+    assert result.log.operations.inspections >= 2
     assert not [finding for finding in result.analysis.findings if finding.is_store_failure]
 
 
 def test_the_clients_of_a_replaced_leader_read_each_of_the_first_updates_at_once():
     kill = Fault("kill-1", "kill", "kill", ("leader",), {"order": NODES}, 3500 * MILLISECOND, 5 * SECOND)
     log, _ = run(generate_scenario(replace(PLAN, rate=40, scheduled_faults=(kill,))))
-    (_, former, _), (elected_ns, _, _) = log.elections[:2]
+    (_, former, _), (elected_ns, _, _) = log.nodes.elections[:2]
     invocations = [event for event in log.history if event["type"] == "invoke" and event["f"] == "read"]
     reads = {(event["t"], event["key"]) for event in invocations if NODES[event["worker"] % 3] == former}
     updates = [event for event in list_successes(log, elected_ns, PLAN.end_ns) if event["f"] != "read"]

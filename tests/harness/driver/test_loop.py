@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from splitbrain.checker import check
+from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE, UNKNOWN_NODE, record_responding_node
-from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
+from splitbrain.harness.analysis.consistency import check_workload_history
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import (
     REAL_TIME,
     VIRTUAL_TIME,
@@ -33,6 +33,11 @@ from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_p
 from splitbrain.harness.driver.recorder import FolderRecording, MemoryRecording, Recording
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import (
+    Faults,
+    Times,
+)
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
@@ -53,9 +58,8 @@ def make_run_log(plan: Plan, faults: Sequence[Fault] | None = None) -> RunLog:
     return RunLog(
         plan=plan,
         schedule=generated if faults is None else tuple(faults),
-        fault_types=plan.faults,
-        baseline_end_ns=plan.baseline_ns,
-        faults_end_ns=plan.faults_end_ns,
+        faults=Faults(types=plan.faults),
+        times=Times(baseline_end_ns=plan.baseline_ns, faults_end_ns=plan.faults_end_ns),
     )
 
 
@@ -144,7 +148,7 @@ def test_replaying_recorded_operations_gives_the_same_trace(seed: int) -> None:
     assert scenario.operations is not None
     assert len(scenario.operations) > 250
     replay_log = run_loop_on(scenario.plan, second, replayed, scenario.operations, scenario.faults)
-    assert replay_log.extended_ns == 0
+    assert replay_log.times.extended_ns == 0
     assert replayed.events == original.events
     assert first.trace_hash == second.trace_hash
 
@@ -173,7 +177,7 @@ def test_triggered_faults_start_without_waiting_for_the_baseline() -> None:
         for number in range(1, 5)
     ]
     log = run_loop_on(PLAN, FakeCluster(), MemoryRecording(), faults=faults)
-    (first, *_) = (step.at for step in log.fault_steps if step.phase == "bitten")
+    (first, *_) = (step.at for step in log.faults.steps if step.phase == "bitten")
     assert first < SECOND
 
 
@@ -187,7 +191,7 @@ def test_progress_line_is_updated_every_thousand_operations() -> None:
 
     loop = create_run_loop_state(PLAN, FakeCluster(), MemoryRecording(), make_run_log(PLAN), StateRecordingProgress())
     for _ in range(10 * OPS_PER_PROGRESS_UPDATE):
-        loop.log.completions.append((0, "register", "read", "ok"))
+        loop.log.operations.completions.append((0, "register", "read", "ok"))
         update_progress_line(loop, 0)
     assert len(states) == 11
     assert states[-1].startswith("10,000 operations, ")
@@ -239,7 +243,7 @@ def test_lagging_nodes_get_the_recovery_timeout_to_converge(seconds: float, verd
     cluster, memory = FakeCluster(), MemoryRecording()
     make_followers_lag(cluster, seconds)
     log = run_loop_on(plan, cluster, memory)
-    assert log.completed
+    assert log.ending.completed
     final = {event["op"] for event in memory.events if event.get("final")}
     responding_nodes = {event["node"] for event in memory.events if event["op"] in final and event["type"] == "ok"}
     assert responding_nodes == set(plan.node_ids)
@@ -269,7 +273,7 @@ def test_nodes_that_come_up_late_still_get_time_to_converge(late_nodes: set[str]
     plan, cluster, memory = msgspec.structs.replace(PLAN, workloads=("g-set",)), FakeCluster(), MemoryRecording()
     make_nodes_come_up_late(cluster, late_nodes, seconds=3)
     log = run_loop_on(plan, cluster, memory)
-    assert log.unresponsive_nodes == []
+    assert log.final.unresponsive_nodes == []
     assert check_workload_history("g-set", memory.events, LINEARIZABLE, check).verdict == "valid"
 
 
@@ -282,7 +286,7 @@ def test_stall_of_the_harness_does_not_cut_short_the_wait_for_a_late_node() -> N
 
     plan, cluster = msgspec.structs.replace(PLAN, workloads=("g-set",)), StallingCluster()
     make_nodes_come_up_late(cluster, {"n2"}, seconds=4)
-    assert run_loop_on(plan, cluster, MemoryRecording()).unresponsive_nodes == []
+    assert run_loop_on(plan, cluster, MemoryRecording()).final.unresponsive_nodes == []
 
 
 @pytest.mark.parametrize("late_nodes", [{"n2"}, set(PLAN.node_ids)])
@@ -318,7 +322,7 @@ def test_queue_gets_the_recovery_timeout_to_redeliver_elements(seconds: float, v
 
     cluster.respond = respond
     log = run_loop_on(plan, cluster, memory)
-    assert log.completed
+    assert log.ending.completed
     assert check_workload_history("work-queue", memory.events, LINEARIZABLE, check).verdict == verdict
     assert cluster.now() < (plan.seconds + plan.recovery_seconds + 3) * SECOND
 
@@ -336,7 +340,7 @@ class RedirectingCluster(FakeCluster):
 
 def test_redirect_counts_as_serving_a_final_read() -> None:
     log = run_loop_on(PLAN, RedirectingCluster(), MemoryRecording())
-    assert (log.unread_keys, log.unresponsive_nodes) == ([], [])
+    assert (log.final.unread_keys, log.final.unresponsive_nodes) == ([], [])
 
 
 @pytest.mark.parametrize("status, unresponsive", [(421, []), (503, []), (500, ["n2", "n3", "n4", "n5"])])
@@ -358,7 +362,7 @@ def test_rejection_that_the_adapter_misreads_counts_as_serving_a_final_read(
             super()._schedule_report(delay, report)
 
     log = run_loop_on(msgspec.structs.replace(PLAN, recovery_seconds=1.0), RejectingCluster(), MemoryRecording())
-    assert sorted({node for _, node in log.unresponsive_nodes}) == unresponsive
+    assert sorted({node for _, node in log.final.unresponsive_nodes}) == unresponsive
 
 
 def test_reads_at_nodes_with_an_unhealed_fault_are_not_final() -> None:
@@ -372,10 +376,10 @@ def test_reads_at_nodes_with_an_unhealed_fault_are_not_final() -> None:
 
     memory = MemoryRecording()
     log = run_loop_on(PLAN, UnconfirmedHealCluster(), memory)
-    targets = {node for step in log.fault_steps for node in step.resolved.get("nodes", ())}
+    targets = {node for step in log.faults.steps for node in step.resolved.get("nodes", ())}
     final = {event["op"] for event in memory.events if event.get("final")}
     responding_nodes = {event["node"] for event in memory.events if event["op"] in final and event["type"] == "ok"}
-    assert log.completed
+    assert log.ending.completed
     assert responding_nodes == set(PLAN.node_ids) - targets != set(PLAN.node_ids)
 
 
@@ -416,7 +420,7 @@ def test_final_reads_use_the_home_node_only_if_the_store_is_not_linearizable(
     log = run_loop_on(plan, RequestRecordingCluster(), MemoryRecording())
     assert {node for _, node in requested_nodes} == set(plan.node_ids)
     assert all(plan.node_ids[worker % plan.nodes] == node for worker, node in requested_nodes) is uses_home_node
-    assert log.unread_keys == []
+    assert log.final.unread_keys == []
 
 
 @pytest.mark.thorough
@@ -486,7 +490,7 @@ def test_history_names_no_node_if_a_client_program_named_none() -> None:
     cluster.respond = lambda *arguments: msgspec.structs.replace(correct_response(*arguments), served_by=UNKNOWN_NODE)
     log = run_loop_on(PLAN, cluster, memory)
     assert {event["node"] for event in memory.events if event["type"] == "ok"} == {""}
-    assert not log.unresponsive_nodes
+    assert not log.final.unresponsive_nodes
 
 
 def test_history_names_the_responding_node_while_final_reads_count_for_the_requested_node() -> None:
@@ -495,4 +499,4 @@ def test_history_names_the_responding_node_while_final_reads_count_for_the_reque
     cluster.respond = lambda request, state: msgspec.structs.replace(correct_response(request, state), served_by="n2")
     log = run_loop_on(PLAN, cluster, memory)
     assert {event["node"] for event in memory.events if event["type"] == "ok"} == {"n2"}
-    assert not log.unresponsive_nodes
+    assert not log.final.unresponsive_nodes

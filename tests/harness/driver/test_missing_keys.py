@@ -13,12 +13,12 @@ from splitbrain.harness.adapter_check.conformance import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_workload_history
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import ClusterError, Completion, OperationAttempt
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND

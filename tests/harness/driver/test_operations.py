@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events
 from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import Op

@@ -12,12 +12,12 @@ from splitbrain.checker import rules
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE, System
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND

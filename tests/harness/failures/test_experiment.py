@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.config.plan import Plan
@@ -29,6 +28,7 @@ from splitbrain.harness.failures.suspect_faults import has_failed_before_any_fau
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.step import Effect, FaultStep
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.causes.experiment import Conclusion, Trial, conclude_experiment, read_experiment
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
@@ -385,7 +385,7 @@ def test_decided_experiment_of_an_earlier_release_is_kept(store):
 def test_control_needs_no_more_operations_than_a_trial():
     control = build_repeating_scenario(Scenario(Plan(workloads=("register",)), Conditions(), ()), [], 5)
     log = create_empty_run_log(control.plan, (), control.periods)
-    log.completions += 4 * [(SECOND, "register", "cas", "ok")]
+    log.operations.completions += 4 * [(SECOND, "register", "cas", "ok")]
     assert [each.met for each in evaluate_pass_criteria(log) if "operations answered" in each.name] == [True]
 
 

@@ -152,7 +152,7 @@ def test_triggered_kill_hits_the_new_leader_with_every_salt_but_a_timed_kill_doe
             ]
             killed = [
                 step
-                for step in simulation.run.log.fault_steps
+                for step in simulation.run.log.faults.steps
                 if step.fault == "kill-1" and step.phase == FaultPhase.INSTALLED
             ]
             hits[name] += any(

@@ -65,7 +65,8 @@ def test_passing_run_has_no_summary() -> None:
 
 def test_recording_events_does_not_change_the_trace() -> None:
     assert (
-        simulate_and_record_events(LOST_VOTE_SCENARIO).run.log.trace_hash == simulate(LOST_VOTE_SCENARIO).log.trace_hash
+        simulate_and_record_events(LOST_VOTE_SCENARIO).run.log.ending.trace_hash
+        == simulate(LOST_VOTE_SCENARIO).log.ending.trace_hash
     )
 
 

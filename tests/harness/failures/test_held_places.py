@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
@@ -29,6 +28,7 @@ from splitbrain.harness.faults.recording.recorder import StepStart
 from splitbrain.harness.faults.step import Effect, RecordedHold
 from splitbrain.harness.holds.places import Place, PlaceKind
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, read_experiment
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.run_loader import read_run
@@ -181,7 +181,7 @@ def test_kept_scenario_does_not_pass_by_its_kill_alone(failed_run, monkeypatch, 
         log = create_empty_run_log(scenario.plan, scenario.faults)
         log.replace_schedule(scenario.faults, unsupported)
         evidence = {"holds": msgspec.to_builtins([RecordedHold(place, 0, 1) for place in held])}
-        log.fault_steps.append(FaultProgress(HOLD.id, FaultPhase.STEP, SECOND, {}, evidence))
+        log.faults.steps.append(FaultProgress(HOLD.id, FaultPhase.STEP, SECOND, {}, evidence))
         (failed_run / "run.json").write_bytes(msgspec.json.encode({"floors": evaluate_pass_criteria(log)}))
         result = make_run_result(scenario.plan, Outcome.INCONCLUSIVE, ["a reason"])
         return replace(result, run=str(failed_run), operations={"ok": 1})

@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
@@ -25,6 +24,7 @@ from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.scheduling.rounds import LeaderExchange
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
 from splitbrain.harness.reports.records import RecordedEvent
 from splitbrain.harness.reports.run_loader import read_run
@@ -118,7 +118,7 @@ def test_rounds_keep_order_and_overlap_but_not_long_gaps(episodes):
     assert times == [(1, 3), (2, 4), (6, 7), (8, 10), (9, 11), (13, 14)]
     assert not list(find_scenario_problems(scenario))
     log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
-    assert not log.baseline_end_ns, "a pass must not require faults that were left out"
+    assert not log.times.baseline_end_ns, "a pass must not require faults that were left out"
 
 
 def test_run_with_rounds_has_each_episode_only_once(episodes, tmp_path):

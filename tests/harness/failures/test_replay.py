@@ -82,7 +82,7 @@ def test_stored_scenarios_of_failing_seeds_reproduce_their_failure_and_trace(fur
             run = simulate(generated)
             encoded = msgspec.json.encode(build_replay_scenario(generated, run.log, failed_seed.failure))
             replayed_run = simulate(msgspec.json.decode(encoded, type=Scenario))
-            assert (replayed_run.failure, replayed_run.log.trace_hash) == (
+            assert (replayed_run.failure, replayed_run.log.ending.trace_hash) == (
                 failed_seed.failure,
                 failed_seed.trace_hash,
             ), (bug, failed_seed.seed)

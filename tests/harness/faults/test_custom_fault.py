@@ -22,7 +22,6 @@ from splitbrain.harness.adapters.loader import (
     read_capabilities,
 )
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
@@ -34,6 +33,7 @@ from splitbrain.harness.faults import custom_fault
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.context import FaultTargets
 from splitbrain.harness.faults.scheduling.sequencer import FaultSequencer
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fault_fixture import NODES, FaultFixture
@@ -309,7 +309,7 @@ def list_unmet_fault_criteria(*faults: tuple[str, int, FaultPhase]) -> list[str]
     log = create_empty_run_log(Plan(faults=tuple({name for name, _, _ in faults})), schedule)
     for fault, (_, start, effect) in zip(schedule, faults, strict=True):
         for offset, phase in enumerate((FaultPhase.INSTALLED, effect, FaultPhase.HEAL_CONFIRMED)):
-            log.fault_steps.append(FaultProgress(fault.id, phase, (start + offset) * SECOND))
+            log.faults.steps.append(FaultProgress(fault.id, phase, (start + offset) * SECOND))
     return [item.name for item in evaluate_pass_criteria(log) if not item.met and "took effect" in item.name]
 
 

@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.cluster_admin_actions import Membership
-from splitbrain.harness.analysis.failover import LeaderAbsence
 from splitbrain.harness.cluster import ClusterError, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import fault_timing
@@ -16,6 +15,7 @@ from splitbrain.harness.faults.admin.reconfiguration import (
     Reconfiguration,
     would_wipe_second_node,
 )
+from splitbrain.harness.record.failover import LeaderAbsence
 
 
 class Cluster:

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import pytest
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
@@ -17,6 +16,7 @@ from splitbrain.harness.faults.process.kill import kill_and_record_nodes, start_
 from splitbrain.harness.faults.recording.decoder import decode_steps
 from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.recorded_faults import make_fault
@@ -79,7 +79,7 @@ def test_unconfirmed_change_of_members_is_a_step_from_its_request():
 def test_crash_after_which_the_cluster_never_started_is_a_step():
     parameters = {"phase": NodePhase.FIRST_START, "method": "kill before", "point": "sync log"}
     log = create_empty_run_log(Plan(nodes=1), (Fault("f", "crash", "kill", ("one",), parameters, 0, 1),))
-    log.fault_steps.append(FaultProgress("f", FaultPhase.TOOK_EFFECT, 0, {"nodes": ["n1"]}, {"point": "sync log"}))
+    log.faults.steps.append(FaultProgress("f", FaultPhase.TOOK_EFFECT, 0, {"nodes": ["n1"]}, {"point": "sync log"}))
     assert [(step.effect, step.crash_point) for step in list_logged_steps(log)] == [(Effect.KILL, "sync log")]
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from splitbrain.checker import History, check, make_model
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows, is_counterexample_sufficient
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run

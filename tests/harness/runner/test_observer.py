@@ -8,11 +8,11 @@ from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.raft.invariants import check_raft_events
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.observer import observe_run
 from tests.support.harness.black_box_run import write_black_box_run
@@ -28,7 +28,7 @@ LOST_TRANSACTION = [
 def make_log(folder):
     faults = read_run(folder).faults
     log = create_empty_run_log(Plan(), tuple(Fault(each.id, each.family, each.kind, (), {}, 0, 1) for each in faults))
-    log.fault_steps = [
+    log.faults.steps = [
         Mock(fault=fault.id, phase=record.phase, at=record.at_ns, resolved=fault.resolved, evidence=record.evidence)
         for fault in faults
         for record in fault.phases

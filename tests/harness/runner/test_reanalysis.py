@@ -10,11 +10,11 @@ import typer
 from splitbrain.harness import run_dir
 from splitbrain.harness.analysis import node_exits
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history, read_stored_run
 from splitbrain.harness.commands.report import regenerate_run_report
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.runner.reanalysis import reanalyze_run
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log, write_run_log

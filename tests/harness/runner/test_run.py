@@ -18,7 +18,6 @@ import pytest
 from splitbrain.checker import Budget, History, Model, Verdict
 from splitbrain.harness import run_dir
 from splitbrain.harness.analysis import analyze
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import (
     ClusterError,
     Completion,
@@ -31,6 +30,7 @@ from splitbrain.harness.cluster import (
 )
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import scenario
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports import run_report
 from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, find_run_folder
 from splitbrain.harness.runner import cluster_lifecycle, real_cluster_session, result_files
@@ -867,8 +867,8 @@ def test_outcome_is_returned_even_if_it_cannot_be_written(
 
 def test_analyzing_a_run_twice_gives_the_same_findings_and_leaves_the_log_unchanged() -> None:
     log = create_empty_run_log(Plan(faults=()), ())
-    log.stopped_at_violation = True
-    log.node_events = dict.fromkeys(("n2", "n5"), b'{"kind":"leader-elected","term":13}\n')
+    log.ending.stopped_at_violation = True
+    log.nodes.events = dict.fromkeys(("n2", "n5"), b'{"kind":"leader-elected","term":13}\n')
     findings = analyze.analyze_run(log).findings
     assert {"invariant", "trouble"} <= {finding.check for finding in findings}
     assert log.findings == []

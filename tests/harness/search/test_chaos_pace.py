@@ -2,12 +2,12 @@
 
 import pytest
 
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
 
 
@@ -27,7 +27,7 @@ def test_next_episode_waits_for_uptime(serving_seconds, is_replay, is_held):
     for second in serving_seconds:
         for tenth in range(1, 11):
             timing.record_update(second * SECOND + tenth * SECOND // 10)
-    assert timing.must_hold(FaultScheduler((), log.faults_end_ns), set(), 20 * SECOND) == is_held
+    assert timing.must_hold(FaultScheduler((), log.times.faults_end_ns), set(), 20 * SECOND) == is_held
 
 
 @pytest.mark.parametrize(
@@ -44,9 +44,9 @@ def test_long_absence_is_measured_in_updates(updates, seconds, is_replay, goes_o
     kill = Fault("kill-1", "kill", "kill", ("one",), {"falls_behind": True}, SECOND, 2 * SECOND)
     log = create_empty_run_log(Plan(nodes=3, faults=("chaos",)), (kill,))
     timing = FaultTiming(log, log.plan.end_ns, is_replay=is_replay)
-    scheduler = FaultScheduler(log.schedule, log.faults_end_ns)
+    scheduler = FaultScheduler(log.schedule, log.times.faults_end_ns)
     scheduler.pop_due_actions(SECOND)
-    log.fault_steps.append(FaultProgress(kill.id, FaultPhase.INSTALLED, SECOND))
+    log.faults.steps.append(FaultProgress(kill.id, FaultPhase.INSTALLED, SECOND))
     for number in range(-99, updates + 1):
         timing.record_update(SECOND + number * SECOND // 100)
     assert bool(timing.fault_to_prolong(kill.id, seconds * SECOND)) == goes_on
@@ -57,4 +57,4 @@ def test_nothing_waits_while_a_pass_still_needs_an_aimed_fault():
     log = create_empty_run_log(Plan(nodes=3, faults=("chaos", "kill:n1")), ())
     timing = FaultTiming(log, log.plan.end_ns, is_replay=False)
     timing.record_update(SECOND)
-    assert not timing.must_hold(FaultScheduler((), log.faults_end_ns), set(), 20 * SECOND)
+    assert not timing.must_hold(FaultScheduler((), log.times.faults_end_ns), set(), 20 * SECOND)

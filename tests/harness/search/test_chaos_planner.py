@@ -5,12 +5,12 @@ from collections import Counter
 
 import pytest
 
-from splitbrain.harness.analysis.excuses import is_clock_fault
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
+from splitbrain.harness.record.fault_history import is_clock_fault
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, format_fault_type_and_variant
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import FaultAttempt, FaultKindStats, SearchHistory, SearchRunRecord, SearchTotals

@@ -1,11 +1,11 @@
 """Tests that an exclusive fault on real nodes never overlaps another fault, however long either of them takes."""
 
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, MissedFault, StartFault
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
 
 TICK_NS = SECOND // 10
@@ -19,7 +19,10 @@ def make_fault(fault_id, at_seconds):
 def simulate_start_times(schedule, durations):
     """Returns the start of each fault in seconds, or None if it is missed, given how long its recovery takes."""
     log = create_empty_run_log(Plan(nodes=3, faults=("chaos",), seconds=20), schedule)
-    scheduler, timing = FaultScheduler(schedule, log.faults_end_ns), FaultTiming(log, log.plan.end_ns, is_replay=False)
+    scheduler, timing = (
+        FaultScheduler(schedule, log.times.faults_end_ns),
+        FaultTiming(log, log.plan.end_ns, is_replay=False),
+    )
     starts, recovery_ns_by_fault = {}, {}
     for now in range(0, 30 * SECOND, TICK_NS):
         for fault_id in [fault_id for fault_id, at in recovery_ns_by_fault.items() if at <= now]:

@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, can_faults_overlap
 from splitbrain.harness.holds.place_coverage import PlaceCounts, Situation
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.fault_coverage import summarize_fault_coverage
@@ -51,10 +51,10 @@ def test_holds_last_as_long_as_the_crash_that_they_accompany_and_the_next_fault_
     hold, crash = (Fault(name, name, kind, (), {}, 0, 10) for name, kind in (("hold", "resume"), ("crash", "kill")))
     log = create_empty_run_log(make_plan(), (hold, crash))
     timing = FaultTiming(log, 100, is_replay=False)
-    log.fault_steps.append(FaultProgress("crash", FaultPhase.REQUESTED, 0))
+    log.faults.steps.append(FaultProgress("crash", FaultPhase.REQUESTED, 0))
     assert timing.fault_to_prolong("hold", 10) == hold
     assert not can_faults_overlap(hold, Fault("next", "kill", "kill", (), {}, 11, 20))
-    log.fault_steps.append(FaultProgress("crash", FaultPhase.NOT_REACHED, 15))
+    log.faults.steps.append(FaultProgress("crash", FaultPhase.NOT_REACHED, 15))
     assert timing.fault_to_prolong("hold", 20) is None
 
 

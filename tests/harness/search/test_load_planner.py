@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
 from splitbrain.harness.search.request_coverage import (

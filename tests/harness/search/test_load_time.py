@@ -2,8 +2,8 @@
 
 import pytest
 
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.run_record import measure_load_ns
 from splitbrain.harness.util.units import SECOND
 
@@ -15,6 +15,8 @@ from splitbrain.harness.util.units import SECOND
 )
 def test_load_counts_only_while_the_cluster_serves(outage, load_end, seconds):
     log = create_empty_run_log(Plan(seconds=30.0), ())
-    log.completions = [(at * SECOND, "register", "read", "fail" if at in outage else "ok") for at in range(60)]
-    log.load_end_ns = load_end * SECOND
+    log.operations.completions = [
+        (at * SECOND, "register", "read", "fail" if at in outage else "ok") for at in range(60)
+    ]
+    log.times.load_end_ns = load_end * SECOND
     assert measure_load_ns(log) == seconds * SECOND

@@ -1,13 +1,13 @@
 """Tests which faults and crash points of a run the search's memory counts and blames."""
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.coverage.grid import build_fault_coverage_grid
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.search.fault_coverage import summarize_fault_coverage
@@ -24,12 +24,12 @@ def record_sample_run(outcome, findings=(), *, completed=True, fault_ns=SECOND /
         Fault("crash-1", "crash", "kill", ("one",), point, 20 * SECOND, 21 * SECOND),
     )
     log = create_empty_run_log(Plan(faults=("chaos",)), faults)
-    log.completed = completed
-    log.crash_visits = [
+    log.ending.completed = completed
+    log.faults.crash_visits = [
         CrashAttempt(NodePhase.RESTART, "kill before", name, ()) for name in ("sync log", "sync log", None)
     ]
     for fault in faults:
-        log.fault_steps += [
+        log.faults.steps += [
             FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at),
             FaultProgress(
                 fault.id, FaultPhase.TOOK_EFFECT, fault.at, {"nodes": ["n1"]}, {"point": "sync log", **(evidence or {})}
@@ -93,11 +93,11 @@ def test_crash_point_after_which_cluster_never_formed_is_not_chosen_again():
 
     fatal_point = choose_next_point()
     log = create_empty_run_log(Plan(faults=("chaos",)), ())
-    log.crash_visits = [CrashAttempt(NodePhase.FIRST_START, "kill after", fatal_point, points)]
+    log.faults.crash_visits = [CrashAttempt(NodePhase.FIRST_START, "kill after", fatal_point, points)]
     analysis = RunAnalysis(Outcome.INFRASTRUCTURE, [], {}, [], None)
     memory.add_run(summarize_faults_tried_in_run(log, analysis, ""))
     assert choose_next_point() != fatal_point
-    log.interrupted = True
+    log.ending.interrupted = True
     assert summarize_faults_tried_in_run(log, analysis, "").crash_visits == []
 
 
@@ -116,7 +116,7 @@ def test_measured_failovers_are_recorded():
 def test_clock_fault_outside_chaos_counts_for_its_kind():
     fault = Fault("clock-1", "clock", "jump", ("one",), {"order": ("n1",)}, SECOND, 2 * SECOND)
     log = create_empty_run_log(Plan(faults=("clock", "crash")), (fault,))
-    log.fault_steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at))
+    log.faults.steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at))
     run = summarize_faults_tried_in_run(log, RunAnalysis(Outcome.PASS, [], {}, [], None), "", None)
     assert [attempt.kind for attempt in run.attempts] == ["clock:jump-one"]
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 import pytest
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import FailedCheck, convert_violations_to_failure_records
@@ -16,6 +15,7 @@ from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.sim import cluster_factory
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -59,7 +59,7 @@ def run_on_fake_cluster(
     cluster: FakeCluster, introspection: FakeIntrospection | None, refused_starts: tuple[str, ...] = ()
 ) -> tuple[RunLog, MemoryRecording]:
     log, recording = create_empty_run_log(PLAN, ()), MemoryRecording()
-    log.refused_starts = list(refused_starts)
+    log.nodes.refused_starts = list(refused_starts)
     loop = create_run_loop_state(PLAN, cluster, recording, log, SilentProgress())
     loop.introspection = introspection
     run_all_test_phases(loop)
@@ -113,7 +113,7 @@ def test_cluster_without_introspection_is_checked_only_by_its_final_reads() -> N
     log, recording = run_on_fake_cluster(cluster, None)
     assert analyze_run(log).outcome == Outcome.PASS
     assert not any(event["key"] == RECOVERY_PROBE_KEY for event in recording.events)
-    log.unread_keys = ["r1"]
+    log.final.unread_keys = ["r1"]
     assert find_first_failure(log) == FailedCheck(Check.LIVENESS, "reads")
 
 

@@ -31,7 +31,7 @@ def record_trace(seed: int) -> tuple[list[dict[str, Any]], str]:
     """Returns the trace records and the trace hash of a chaos run."""
     recorder = TraceRecorder(InvariantChecker())
     run = simulate(make_chaos_scenario(seed), observer=recorder)
-    return recorder.records, run.log.trace_hash
+    return recorder.records, run.log.ending.trace_hash
 
 
 def make_failing_plan(out: Path) -> Plan:
@@ -43,7 +43,7 @@ def make_failing_plan(out: Path) -> Plan:
 @pytest.mark.parametrize("seed", seeds(3, 6))
 def test_traced_run_has_the_same_hash_and_its_causes_precede_their_effects(seed: int) -> None:
     records, trace_hash = record_trace(seed)
-    assert trace_hash == simulate(make_chaos_scenario(seed)).log.trace_hash
+    assert trace_hash == simulate(make_chaos_scenario(seed)).log.ending.trace_hash
     assert [record["i"] for record in records] == list(range(len(records)))
     for record in records:
         assert all(cause < record["i"] for cause in record.get("c", ()))

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from splitbrain.harness.analysis.failover import isolates_leader
 from splitbrain.harness.cluster import (
     REAL_TIME,
     ClusterReport,
@@ -21,6 +20,7 @@ from splitbrain.harness.cluster import (
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.holds.place_coverage import PlaceCoverage
+from splitbrain.harness.record.failover import isolates_leader
 from splitbrain.harness.util.units import MILLISECOND
 
 LATENCY_NS = 2 * MILLISECOND

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.logged_errors import record_node_log_positions
 from splitbrain.harness.analysis.node_exits import record_node_exit
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.nodes.log_times import LOG_TIMES_FILE
 from splitbrain.harness.nodes.output import NodeOutput
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
 
 STACK = "\n\ngoroutine 1 [running]:\nmain.apply(0x0)\n\t/src/kv.go:4\n"
@@ -27,8 +27,8 @@ class ScriptedRun:
     def __init__(self, folder):
         self.folder = folder
         self.log = create_empty_run_log(Plan(nodes=3, system="store.py", workloads=("register",)), ())
-        self.log.start_ns, self.log.completed = START_NS, True
-        self.log.completions.append((0, "register", "read", "ok"))
+        self.log.times.start_ns, self.log.ending.completed = START_NS, True
+        self.log.operations.completions.append((0, "register", "read", "ok"))
         self.outputs = {}
         for node in self.log.plan.node_ids:
             (folder / node).mkdir()
@@ -47,7 +47,7 @@ class ScriptedRun:
         fault = Fault(f"{family}-1", family, kind or family, (node,), parameters, start * SECOND, end * SECOND)
         self.log.schedule += (fault,)
         for phase, at in (("installed", fault.at), ("healed", fault.until), ("heal-shown", fault.until)):
-            self.log.fault_steps.append(FaultProgress(fault.id, phase, at, {"nodes": [node]}))
+            self.log.faults.steps.append(FaultProgress(fault.id, phase, at, {"nodes": [node]}))
 
     def exit_node(self, node, seconds, text, *, crashed, code=2, **more):
         self.write_output(node, seconds, text)

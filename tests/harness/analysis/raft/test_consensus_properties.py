@@ -8,12 +8,18 @@ import pytest
 
 from splitbrain.harness.analysis.raft.consensus_properties import MINORITY_WRITE_RULE, evaluate_consensus_properties
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import (
+    Ending,
+    Faults,
+    FinalReads,
+    Times,
+)
 from splitbrain.harness.util.units import SECOND
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
@@ -51,16 +57,17 @@ def evaluate_partitioned_run(
     log = RunLog(
         plan=Plan(cluster="local"),
         schedule=(partition, *other_faults),
-        fault_types=("partition",),
-        baseline_end_ns=SECOND,
-        faults_end_ns=25 * SECOND,
-        fault_steps=[
-            FaultProgress(partition.id, phase, second * SECOND, {"edges": BLOCKED_EDGES})
-            for phase, second in PARTITION_PHASE_SECONDS.items()
-        ],
-        completed=True,
         history=history,
         **log_fields,
+        faults=Faults(
+            types=("partition",),
+            steps=[
+                FaultProgress(partition.id, phase, second * SECOND, {"edges": BLOCKED_EDGES})
+                for phase, second in PARTITION_PHASE_SECONDS.items()
+            ],
+        ),
+        times=Times(baseline_end_ns=SECOND, faults_end_ns=25 * SECOND),
+        ending=Ending(completed=True),
     )
     findings = [
         Finding(Outcome.VIOLATION, Check.INVARIANT, rule, evidence="n1 and n2 differ") for rule in violated_rules
@@ -137,8 +144,8 @@ def test_follower_that_redirects_final_reads_does_not_violate_termination() -> N
         ("n1", "register", "write", 2, 22, 23, "ok"),
         ("n1", "register", "read", 2, 24, 25, "ok"),
     )
-    assert evaluate_partitioned_run(history, final_read_count=1)["termination"] is True
-    results = evaluate_partitioned_run(history, final_read_count=1, unresponsive_nodes=[("register", "n2")])
+    assert evaluate_partitioned_run(history, final=FinalReads(1))["termination"] is True
+    results = evaluate_partitioned_run(history, final=FinalReads(1, unresponsive_nodes=[("register", "n2")]))
     assert results["termination"] is False
 
 
@@ -169,6 +176,11 @@ def test_properties_follow_the_checker(rule: str, last_read: list[int], agreemen
 
 def test_stopped_run_does_not_deny_that_its_faults_ended() -> None:
     steps = [FaultProgress("kill-1", FaultPhase.HEALED, SECOND, {})]
-    log = RunLog(plan=Plan(), schedule=(), fault_types=(), baseline_end_ns=0, faults_end_ns=SECOND, fault_steps=steps)
+    log = RunLog(
+        plan=Plan(),
+        schedule=(),
+        faults=Faults(types=(), steps=steps),
+        times=Times(baseline_end_ns=0, faults_end_ns=SECOND),
+    )
     results = evaluate_consensus_properties(log, RaftCheck("valid", 1), requires_majority=True)
     assert {result.name: result.evidence for result in results}["termination"] == "the run stopped before its end"

@@ -267,7 +267,7 @@ def test_fixed_time_becomes_a_trigger_that_fires_at_the_same_time() -> None:
     assert {candidate.faults[0].at.on for candidate in candidates} >= {"appended", "op-ok"}
     for candidate in candidates:
         assert candidate.faults[0].until == Trigger(on="installed", after=300_000_000)
-        installed = [step.at for step in simulate(candidate).log.fault_steps if step.phase == FaultPhase.INSTALLED]
+        installed = [step.at for step in simulate(candidate).log.faults.steps if step.phase == FaultPhase.INSTALLED]
         assert installed == [900_000_000], candidate.faults[0].at
 
 

@@ -68,7 +68,7 @@ def simulate_compound_fault(kind, **options):
 
 
 def read_script_steps(run):
-    (healed,) = [step for step in run.log.fault_steps if step.phase == FaultPhase.HEALED]
+    (healed,) = [step for step in run.log.faults.steps if step.phase == FaultPhase.HEALED]
     return [parse_script_step(line)[1] for line in healed.evidence["steps"]]
 
 
@@ -77,7 +77,7 @@ def read_script_steps(run):
 def test_correct_store_passes_each_simulated_compound_fault(kind, rate):
     run = simulate_compound_fault(kind, rate=rate)
     assert run.outcome == Outcome.PASS, run.analysis.findings
-    assert any("effect" in record.evidence for record in run.log.fault_steps)
+    assert any("effect" in record.evidence for record in run.log.faults.steps)
     used_types = {TYPE_BY_EFFECT.get(step.effect) for step in list_logged_steps(run.log)}
     assert used_types - {None} <= COMPOUND_FAULTS[kind].fault_types, "`chaos,-TYPE` relies on these"
 

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.excuses import CrashFacts, find_excuse
-from splitbrain.harness.analysis.sick_periods import list_outages, list_sick_periods
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -17,6 +16,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.sick_periods import list_outages, list_sick_periods
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_log_file import read_run_log
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
@@ -38,7 +38,9 @@ def run_faults(folder, **fields):
     plan = Plan(nodes=3, seconds=3.0, rate=50.0, concurrency=9, workloads=("append",), faults=("compound",))
     plan = replace(plan, scheduled_faults=(HUNG_DISK, DEAF_LEADER), skip_adapter_check=True, out=str(folder), **fields)
     result = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
-    return replace(read_run_log(Path(result.run)), worst_stall_ns=0)
+    log = read_run_log(Path(result.run))
+    log.machine.worst_stall_ns = 0
+    return log
 
 
 def run_shared_store(folder, *settings):
@@ -61,13 +63,13 @@ def test_outage_violates_a_promise(stuck):
 
 
 def test_outage_without_that_promise_is_a_caveat_of_a_pass(stuck):
-    analysis = analyze_run(replace(stuck, promised_moves=["deaf-leader"]))
+    analysis = analyze_run(replace(stuck, expected=replace(stuck.expected, promised_moves=["deaf-leader"])))
     assert analysis.outcome == Outcome.PASS
     assert analysis.caveats[0].startswith("outage: no update succeeded for")
 
 
 def test_wait_that_the_load_did_not_outlast_is_no_outage(stuck):
-    analysis = analyze_run(replace(stuck, load_end_ns=list_outages(stuck)[0].end_ns - 1))
+    analysis = analyze_run(replace(stuck, times=replace(stuck.times, load_end_ns=list_outages(stuck)[0].end_ns - 1)))
     assert analysis.outcome == Outcome.PASS
     assert not any("no update succeeded" in caveat for caveat in analysis.caveats)
 
@@ -76,12 +78,12 @@ def test_wait_that_the_load_did_not_outlast_is_no_outage(stuck):
 def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stuck, doubt):
     end_ns = list_outages(stuck)[0].end_ns
     overlap = FaultProgress(DEAF_LEADER.id, FaultPhase.INSTALLED, end_ns - 1)
-    at_leader = [op for op in stuck.failed if all(attempt.node == "n1" for attempt in op.attempts)]
+    at_leader = [op for op in stuck.operations.failed if all(attempt.node == "n1" for attempt in op.attempts)]
     log = {
-        "machine stalled": replace(stuck, worst_stall_ns=3 * SECOND),
-        "was not over": replace(stuck, fault_steps=[*stuck.fault_steps, overlap]),
-        "no update at another node": replace(stuck, failed=at_leader),
-        "load ended": replace(stuck, load_end_ns=end_ns),
+        "machine stalled": replace(stuck, machine=replace(stuck.machine, worst_stall_ns=3 * SECOND)),
+        "was not over": replace(stuck, faults=replace(stuck.faults, steps=[*stuck.faults.steps, overlap])),
+        "no update at another node": replace(stuck, operations=replace(stuck.operations, failed=at_leader)),
+        "load ended": replace(stuck, times=replace(stuck.times, load_end_ns=end_ns)),
     }[doubt]
     analysis = analyze_run(log)
     assert analysis.outcome == Outcome.PASS
@@ -134,7 +136,7 @@ def test_chaos_repeats_an_outage_only_much_later_or_with_a_changed_store(stuck, 
 
     history.add_run(summarize_faults_tried_in_run(stuck, analyze_run(stuck), "old"))
     assert "hung-disk" in plan_moves()  # A broken promise must fail the next search too.
-    tolerated = replace(stuck, promised_moves=[])
+    tolerated = replace(stuck, expected=replace(stuck.expected, promised_moves=[]))
     history.add_run(summarize_faults_tried_in_run(tolerated, analyze_run(tolerated), "old"))
     assert plan_moves() == {"deaf-leader"}
     assert "hung-disk" in plan_moves("compound:hung-disk")

@@ -9,7 +9,6 @@ import pytest
 from splitbrain.harness.adapters.declarations.roles import Role
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.role_faults import count_faults_by_role, describe_roles_missed_by_faults
-from splitbrain.harness.analysis.run_log import create_empty_run_log, has_live_leader
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.config.named_faults import build_fault_from_name
@@ -31,6 +30,8 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault, list_
 from splitbrain.harness.faults.scheduling.aims import expand_fault_name_per_target
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
+from splitbrain.harness.record.fault_history import has_live_leader
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
@@ -166,14 +167,16 @@ def test_labels_name_the_nodes_or_the_role():
 
 def record_fault(log, fault, nodes):
     for phase in (FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED):
-        log.fault_steps.append(FaultProgress(fault.id, phase, fault.at, {"nodes": nodes}))
+        log.faults.steps.append(FaultProgress(fault.id, phase, fault.at, {"nodes": nodes}))
 
 
 def test_an_aimed_fault_that_never_happened_extends_the_run_and_is_reported():
     plan = make_plan_with_roles(SHOP, faults=("kill:db", "kill:cache", "pause:db"), workloads=("register",))
     faults = (build("kill:db", SHOP), build("pause:db", SHOP, 2))
     log = create_empty_run_log(plan, faults)
-    log.completions = [(at * SECOND // 10, *kind, "ok") for at in range(1, 280) for kind in log.operation_kinds]
+    log.operations.completions = [
+        (at * SECOND // 10, *kind, "ok") for at in range(1, 280) for kind in log.operation_kinds
+    ]
     for fault in faults:
         record_fault(log, fault, ["db"])
     assert list(find_criteria_needing_longer_run(log).values()) == ["kill:cache"]
@@ -187,8 +190,8 @@ def test_an_aimed_fault_that_never_happened_extends_the_run_and_is_reported():
 def test_a_short_run_that_kills_the_only_database_can_pass():
     plan = make_plan_with_roles(SHOP, faults=("kill:db",), workloads=("register",), seconds=4)
     log = create_empty_run_log(plan, (build("kill:db", SHOP),))
-    times_ns = [*range(1, 10), *range(log.faults_end_ns + 1, log.faults_end_ns + 10)]
-    log.completions = [(at_ns, *kind, "ok") for at_ns in times_ns for kind in log.operation_kinds]
+    times_ns = [*range(1, 10), *range(log.times.faults_end_ns + 1, log.times.faults_end_ns + 10)]
+    log.operations.completions = [(at_ns, *kind, "ok") for at_ns in times_ns for kind in log.operation_kinds]
     criteria = [criterion for criterion in evaluate_pass_criteria(log) if "under faults" in criterion.name]
     assert [criterion.met for criterion in criteria] == [True] * len(log.operation_kinds)
 
@@ -196,10 +199,10 @@ def test_a_short_run_that_kills_the_only_database_can_pass():
 def test_successes_before_the_first_fault_do_not_count_as_under_faults():
     plan = make_plan_with_roles(SHOP, faults=("kill:db",), workloads=("register",))
     log = create_empty_run_log(plan, (build("kill:db", SHOP),))
-    kill_ns = (log.baseline_end_ns + log.faults_end_ns) // 2
-    log.fault_steps.append(FaultProgress(log.schedule[0].id, FaultPhase.INSTALLED, kill_ns, {"nodes": ["db"]}))
+    kill_ns = (log.times.baseline_end_ns + log.times.faults_end_ns) // 2
+    log.faults.steps.append(FaultProgress(log.schedule[0].id, FaultPhase.INSTALLED, kill_ns, {"nodes": ["db"]}))
     times_ns = range(1, kill_ns, SECOND // 10)
-    log.completions = [(at_ns, *kind, "ok") for at_ns in times_ns for kind in log.operation_kinds]
+    log.operations.completions = [(at_ns, *kind, "ok") for at_ns in times_ns for kind in log.operation_kinds]
     criteria = [criterion for criterion in evaluate_pass_criteria(log) if "under faults" in criterion.name]
     assert [criterion.met for criterion in criteria] == [False] * len(log.operation_kinds)
 
@@ -208,8 +211,8 @@ def test_skipped_file_damage_is_explained_by_its_reason():
     plan = make_plan_with_roles(SHARDS, faults=("rot",), workloads=("register",))
     fault = build("rot:west1", SHARDS)
     log = create_empty_run_log(plan, (fault,))
-    log.fault_steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at, {}))
-    log.fault_steps.append(FaultProgress(fault.id, FaultPhase.NOT_REACHED, fault.at, {}, {"reason": "no update"}))
+    log.faults.steps.append(FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at, {}))
+    log.faults.steps.append(FaultProgress(fault.id, FaultPhase.NOT_REACHED, fault.at, {}, {"reason": "no update"}))
     advice_by_name = {criterion.name: criterion.advice for criterion in evaluate_pass_criteria(log)}
     assert advice_by_name["rot faults that started"] == "no update"
 
@@ -217,12 +220,12 @@ def test_skipped_file_damage_is_explained_by_its_reason():
 def test_each_shard_has_its_own_leader():
     kill = build("kill:east:leader", SHARDS)
     log = create_empty_run_log(make_plan_with_roles(SHARDS), (kill,))
-    log.elections = [(-2, "east1", 1), (-1, "west2", 7)]
+    log.nodes.elections = [(-2, "east1", 1), (-1, "west2", 7)]
     assert log.leader_before(0, log.role_of_fault(kill)) == (1, "east1")
     assert NodeRoles(log).role_during("east1", 0, 1) == LEADER
     assert has_live_leader(log)
     record_fault(log, kill, ["east1"])
-    log.elections.append((2 * SECOND, "west3", 8))
+    log.nodes.elections.append((2 * SECOND, "west3", 8))
     assert not has_live_leader(log)
 
 

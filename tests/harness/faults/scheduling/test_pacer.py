@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import create_empty_run_log, describe_fault_with_actual_target
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
@@ -15,6 +14,8 @@ from splitbrain.harness.driver.scenario import build_replay_scenario, generate_s
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.fault_history import describe_fault_with_actual_target
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.progress import SilentProgress
@@ -75,8 +76,8 @@ def test_replay_injects_faults_at_their_actual_original_times():
     log = create_empty_run_log(plan, scenario.faults)
     run_all_test_phases(create_run_loop_state(plan, original, recording, log, SilentProgress()))
     log.history = recording.events
-    assert log.faults_delayed
-    assert log.extended_ns
+    assert log.faults.were_delayed
+    assert log.times.extended_ns
     saved = build_replay_scenario(scenario, log, None)
     replay_log = create_empty_run_log(saved.plan, saved.faults, saved.periods)
     run_all_test_phases(
@@ -90,7 +91,9 @@ def test_replay_injects_faults_at_their_actual_original_times():
 def test_no_other_fault_overlaps_a_crash():
     cluster = FakeCluster(TUTORIAL_PLAN.node_ids)
     log = run_loop_with_schedule(msgspec.structs.replace(TUTORIAL_PLAN, faults=("crash", "pause")), cluster)
-    phases = [step.phase for step in log.fault_steps if step.phase in {FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED}]
+    phases = [
+        step.phase for step in log.faults.steps if step.phase in {FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED}
+    ]
     assert phases == [FaultPhase.REQUESTED, FaultPhase.HEAL_CONFIRMED] * len(cluster.injected)
     assert {fault.family for _, fault in cluster.injected} == {"crash", "pause"}
 
@@ -120,7 +123,7 @@ def test_available_cluster_gets_its_faults_as_planned():
 def test_fault_label_names_node_that_replaced_the_leader_as_target(has_leader):
     pause = Fault("pause-1", "pause", "pause", ("leader",), {"order": ("n4", "n1")}, 0, 1)
     log = create_empty_run_log(Plan(has_leader=has_leader), (pause,))
-    log.fault_steps.append(
+    log.faults.steps.append(
         FaultProgress("pause-1", FaultPhase.REQUESTED, 0, {"stands_in_for_leader": "n1", "nodes": ["n1"]})
     )
     assert describe_fault_with_actual_target(log, pause) == "pause n1"

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.caveats import list_caveats
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
@@ -20,6 +19,7 @@ from splitbrain.harness.failures.scenario_validation import find_scenario_proble
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import can_faults_overlap
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import prepare_plan_adapter, run_plan
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
@@ -121,7 +121,7 @@ def test_one_of_four_runs_of_chaos_opens_with_a_write_fault(faults, expected):
 def test_named_write_fault_that_never_started_is_a_caveat():
     plan = Plan(nodes=3, faults=("disk:no-space-all", "disk:failing-writes-all"))
     log = create_empty_run_log(plan, (build_fault(plan.node_ids),))
-    log.fault_steps += [
+    log.faults.steps += [
         FaultProgress("disk-1", phase, SECOND) for phase in (FaultPhase.REQUESTED, FaultPhase.INSTALLED)
     ]
     caveats = [caveat for caveat in list_caveats(log, {}) if "disk:" in caveat]

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.role_faults import count_faults_by_role
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
@@ -21,6 +20,7 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase, PointSummary
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines, summarize_faults_tried_so_far
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.runner.run_result import make_run_result
@@ -56,8 +56,8 @@ EXPECTED_LINES = {
 
 def create_log_with_fault(fault, resolved):
     log = create_empty_run_log(PLAN, (fault,))
-    log.completed = True
-    log.fault_steps = [
+    log.ending.completed = True
+    log.faults.steps = [
         FaultProgress(fault.id, FaultPhase.REQUESTED, fault.at),
         FaultProgress(fault.id, FaultPhase.TOOK_EFFECT, fault.at, resolved),
     ]
@@ -77,7 +77,7 @@ def test_violation_is_blamed_on_the_crash_point_of_the_role_that_crashed():
     parameters = {"order": ("db",), "role": "db", "phase": "serving", "method": "kill before", "point": "sync log"}
     fault = Fault("crash", "crash", "kill", ("db",), parameters, SECOND, 2 * SECOND)
     log = create_log_with_fault(fault, {"nodes": ["db"]})
-    log.crash_visits = [
+    log.faults.crash_visits = [
         CrashAttempt(NodePhase.SERVING, "kill before", "sync log", (), role=role) for role in ("db", "cache")
     ]
     findings = [Finding(Outcome.VIOLATION, Check.EXIT, node="db", at_ns=3 * SECOND)]

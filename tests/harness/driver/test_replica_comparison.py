@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters import skeleton
-from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
-from splitbrain.harness.analysis.run_log import create_empty_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.driver.replica_comparison import ReplicaComparison, select_nodes_to_compare
+from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
@@ -87,12 +87,12 @@ def test_long_values_are_shown_where_they_differ(monkeypatch):
 
 def test_excused_nodes_are_not_compared():
     log = create_empty_run_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
-    log.fault_steps.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
-    log.refused_starts, log.unresponsive_nodes = ["n2"], [("register", "n3")]
+    log.faults.steps.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
+    log.nodes.refused_starts, log.final.unresponsive_nodes = ["n2"], [("register", "n3")]
     assert select_nodes_to_compare(log, unhealed=()) == ["n4", "n5"]
     assert select_nodes_to_compare(log, unhealed={"n1"}) == []
     log.schedule += (Fault("members-1", "members", "members", ("n4",), {}, 0, 1),)
-    log.fault_steps.append(FaultProgress("members-1", "installed", 0, {"nodes": ["n4"]}))
+    log.faults.steps.append(FaultProgress("members-1", "installed", 0, {"nodes": ["n4"]}))
     assert select_nodes_to_compare(log, unhealed=()) == []
 
 

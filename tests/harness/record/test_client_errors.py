@@ -10,11 +10,11 @@ import pytest
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.clients.adapter_bugs import PersistentErrorDetector
 from splitbrain.harness.adapters.clients.threads import ClientGroup
-from splitbrain.harness.analysis.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.record.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.reports.run_report import render_report
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_scenario

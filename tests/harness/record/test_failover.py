@@ -6,12 +6,17 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.analysis.failover import LeaderAbsence, find_leader_isolation_period
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.targets import list_links_between_node_groups
+from splitbrain.harness.record.failover import LeaderAbsence, find_leader_isolation_period
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import (
+    Faults,
+    Nodes,
+    Times,
+)
 
 NODES = ("n1", "n2", "n3")
 FAILOVER_CRITERION = "leaders replaced while they slept or were cut off"
@@ -25,10 +30,9 @@ def make_run_log(
     return RunLog(
         plan=Plan(nodes=3, faults=(family,), **plan),
         schedule=(fault,),
-        baseline_end_ns=5,
-        faults_end_ns=30,
-        fault_steps=[FaultProgress("f", "installed", 10, resolved), FaultProgress("f", "healed", 20)],
-        elections=[(0, "n1", 1), *elections],
+        times=Times(baseline_end_ns=5, faults_end_ns=30),
+        faults=Faults(steps=[FaultProgress("f", "installed", 10, resolved), FaultProgress("f", "healed", 20)]),
+        nodes=Nodes(elections=[(0, "n1", 1), *elections]),
     )
 
 

@@ -11,10 +11,10 @@ from collections.abc import Collection
 
 import msgspec
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.topology import RoleLayout
 
 

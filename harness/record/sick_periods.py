@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults.compound.records import CONTROL_EVIDENCE, SICKNESS_EVIDENCE, Sickness
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 
@@ -25,7 +25,7 @@ class SickPeriod(NamedTuple):
 
 def list_sick_periods(log: RunLog) -> list[SickPeriod]:
     """Leaves out the waits that the end of the load has cut short."""
-    steps = [step for step in log.fault_steps if log.load_end_ns is None or step.at <= log.load_end_ns]
+    steps = [step for step in log.faults.steps if log.times.load_end_ns is None or step.at <= log.times.load_end_ns]
     controls = {step.fault: step.evidence[CONTROL_EVIDENCE] for step in steps if CONTROL_EVIDENCE in step.evidence}
     return [
         SickPeriod(log.fault_by_id(step.fault), msgspec.convert(record, Sickness), step.at, controls.get(step.fault))
@@ -42,7 +42,7 @@ def measure_sick_ns(log: RunLog, until_ns: int) -> int:
     """Returns for how long sick leaders and their controls have kept updates from succeeding."""
     total_ns = 0
     for period in list_sick_periods(log):
-        end_ns = max(step.at for step in log.fault_steps if step.fault == period.fault.id)
+        end_ns = max(step.at for step in log.faults.steps if step.fault == period.fault.id)
         total_ns += max(0, min(end_ns, until_ns) - period.start_ns)
     return total_ns
 

@@ -12,13 +12,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.corrupted_nodes import find_corrupted_nodes
 from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
-from splitbrain.harness.analysis.replica_lag import Lag, find_lag
-from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
 from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.driver.replica_lag import Lag, find_lag
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.fault_history import is_membership_restored
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 
@@ -43,7 +44,11 @@ def select_nodes_to_compare(log: RunLog, unhealed: Collection[str]) -> list[str]
     """Returns the nodes that must hold the same data now. The list is empty until all faults have healed."""
     if unhealed or not is_membership_restored(log):
         return []
-    excluded = {*find_corrupted_nodes(log), *log.refused_starts, *(node for _, node in log.unresponsive_nodes)}
+    excluded = {
+        *find_corrupted_nodes(log),
+        *log.nodes.refused_starts,
+        *(node for _, node in log.final.unresponsive_nodes),
+    }
     return [node for node in log.plan.node_ids if node not in excluded]
 
 

@@ -1,0 +1,18 @@
+"""The rules that the loop needs while a run is going on. It imports nothing else of the analysis.
+
+They decide only how a run continues. Its verdict comes later, from the recorded facts alone.
+"""
+
+from splitbrain.harness.analysis.pass_criteria import (
+    PassCriterion,
+    check_enough_ops_succeeded_before_faults,
+    find_criteria_needing_longer_run,
+    has_missing_aimed_fault,
+)
+
+__all__ = [
+    "PassCriterion",
+    "check_enough_ops_succeeded_before_faults",
+    "find_criteria_needing_longer_run",
+    "has_missing_aimed_fault",
+]

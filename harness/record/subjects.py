@@ -1,0 +1,204 @@
+"""Defines the parts of a `RunLog`, one for each subject.
+
+A stored log has the fields of all parts side by side (`stored_form.py`), so their stored names must be distinct. Those
+names are a format, and a new field needs a default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.cluster import (
+    FaultProgress,
+    NodeEvent,
+)
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
+from splitbrain.harness.disk.disk_fault_interface import DiskObservations
+from splitbrain.harness.holds.place_coverage import PlaceCounts
+from splitbrain.harness.holds.places import Place
+from splitbrain.harness.nodes.output import OutputSpan
+from splitbrain.harness.record.client_errors import FailedOperation
+
+
+class NodeExit(msgspec.Struct, frozen=True):
+    """An unexpected exit of a node, meaning that no fault killed it. The harness restarted the node afterwards."""
+
+    at_ns: int
+    fields: dict[str, Any]  # `fields` holds the fields of the `process-exited` event.
+    name: str = ""  # equal for exits with the same cause
+    excuse: str | None = None
+
+
+class RecordedExit(msgspec.Struct):
+    """An exit event, and what the log knew at that moment. Exits are judged at once, since they steer the run."""
+
+    event: NodeEvent
+    at_ns: int
+    step_count: int
+    finding_count: int
+    refused_starts: list[str]
+    failover_seconds: float
+    excuse: str | None = None
+
+    @property
+    def timeline_line(self) -> dict[str, Any]:
+        line = {"t": self.at_ns, "node": self.event.node, "kind": self.event.kind, **self.event.fields}
+        return {**line, "excuse": self.excuse} if self.excuse else line
+
+
+class NodeLogs(msgspec.Struct, frozen=True):
+    """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
+
+    spans: dict[str, list[OutputSpan]]
+    # When the run ended, in nanoseconds since the cluster was created. Most other times count from the run's start.
+    end_ns: int
+    error_patterns: tuple[str, ...] = ()
+    ignore_patterns: tuple[str, ...] = ()
+    fails_fast: bool = False
+    # The errors that each node has logged since it was last started. They are collected only if some node is
+    # unresponsive.
+    last_errors: dict[str, list[str]] = {}
+
+
+class Recovery(msgspec.Struct):
+    """How the store came back after the last fault."""
+
+    declared_timeout_seconds: float | None = None  # the adapter's `recovery_timeout_seconds`
+    start_ns: int = 0  # when the harness began to wait, with all faults healed
+    last_update_ns: dict[str, int] = {}  # by workload: when its last successful update was invoked
+    last_failed_update_ns: dict[str, int] = {}
+    served: set[tuple[str, str]] = set()  # (workload, "reads" or "updates") with a success since the last heal
+    unserved_ns: dict[str, dict[str, int]] = {}  # when the last failure before that success was invoked
+    stuck_workloads: list[str] | None = None  # those whose updates did not come back; None if that was not tested
+    waited_ns: dict[str, int] = {}  # how long the harness waited for "reads" and "updates"
+    outage_ns: dict[str, int] = {}  # for how long they were seen to fail, if they came back
+
+
+class ClockStep(msgspec.Struct, frozen=True):
+    """A step of the host's wall clock, at some moment between two times."""
+
+    after_ns: int
+    at_ns: int
+    size_ns: int
+
+
+class Times(msgspec.Struct):
+    """When the phases of a run began and ended."""
+
+    # The clients run without any faults until this time. It is 0 with chaos, or with a schedule that starts early.
+    baseline_end_ns: int
+    faults_end_ns: int
+    # The harness may extend a run with extra faults, which moves `faults_end_ns`. This field then keeps the original
+    # value. 0 means that the run has not been extended. Setting the field before the run forbids an extension, as
+    # `splitbrain shrink` does.
+    planned_faults_end_ns: int = 0
+    start_ns: int = 0  # on the cluster's clock
+    load_end_ns: int | None = None  # None if the run broke off before
+    extended_ns: int = 0  # how much longer than planned the clients ran, in order to meet the pass criteria
+    extended_for: list[str] = []  # the names of those criteria
+    simulated_ns: int = 0  # the virtual time that a simulated run took
+
+
+class Faults(msgspec.Struct):
+    """What became of the scheduled faults."""
+
+    # Each of these must occur at least once for the run to pass.
+    types: tuple[str, ...] = msgspec.field(default=(), name="fault_types")
+    # The types that `--faults chaos` has left out, and why each does not work here.
+    unsupported_types: dict[str, str] = msgspec.field(default_factory=dict, name="unsupported_fault_types")
+    steps: list[FaultProgress] = msgspec.field(default_factory=list, name="fault_steps")
+    were_delayed: bool = msgspec.field(default=False, name="faults_delayed")  # to let the cluster recover
+    disks: DiskObservations = msgspec.field(default_factory=DiskObservations)
+    crash_visits: list[CrashAttempt] = []
+    # The store's file system calls at which a `crash` fault can kill a node. The list may include calls that were
+    # discovered in earlier runs.
+    crash_points: list[PointSummary] = []
+    stored_places: tuple[Place, ...] = ()  # to which the scenario restricts its holds
+    earlier_places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)  # from the search history
+    places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
+
+
+class Operations(msgspec.Struct):
+    """What the clients saw, apart from the values in the history."""
+
+    completions: list[tuple[int, str, str, str]] = []  # (end time, workload, f, type)
+    failed: list[FailedOperation] = []
+    inspections: int = 0  # completed ones; see `harness/driver/inspection.py`
+    # The history may name the wrong node for an operation, because a client library can reroute requests. This dict
+    # maps the id of each such operation to the node that really responded, or to "" if that node is unknown. It is
+    # filled in after the run.
+    responders: dict[str, str] = {}
+
+
+class FinalReads(msgspec.Struct):
+    """What the reads of the healed cluster have reached."""
+
+    read_count: int = msgspec.field(default=0, name="final_read_count")
+    unread_keys: list[str] = []  # at any node
+    unresponsive_nodes: list[tuple[str, str]] = []  # (workload, node), if the node served none of its reads
+    # The nodes that answered a final read themselves; "" stands for an unknown one.
+    readers: set[str] = msgspec.field(default_factory=set, name="final_readers")
+    # Those that refused one, which another node then answered.
+    redirectors: set[str] = msgspec.field(default_factory=set, name="final_redirectors")
+    compared_replicas: set[str] = set()
+    # The adapter's exception, if each read that is missing has failed with one.
+    adapter_error: str | None = msgspec.field(default=None, name="final_adapter_error")
+
+
+class Nodes(msgspec.Struct):
+    """What happened to the nodes."""
+
+    elections: list[tuple[int, str, int]] = []  # (time, node, term)
+    resignations: list[tuple[int, str]] = []  # (time, leader)
+    failover_seconds: float = 0.0  # the longest time that the cluster took to replace an absent leader
+    # The nodes that refused to start because their disk was corrupted. Such a refusal is not a violation.
+    refused_starts: list[str] = []
+    recorded_exits: list[RecordedExit] = []  # the source of `exits`, `excused_crashes` and `failed_starts`
+    exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
+    excused_crashes: list[ExcusedCrash] = []
+    failed_starts: dict[str, NodeExit] = {}  # each member's last excused exit, which counts if the node stays down
+    # When the loop stopped restarting each of these; see `harness/analysis/failed_starts.py`.
+    abandoned: dict[str, int] = msgspec.field(default_factory=dict, name="abandoned_nodes")
+    down: list[str] = msgspec.field(default_factory=list, name="down_nodes")  # at the end of the run
+    restarts: int = 0
+
+    # The following fields are filled in after the run has ended, for the analysis to use.
+    logs: NodeLogs | None = msgspec.field(default=None, name="node_logs")
+    # Each node's Raft events, as an `EventSource`: a union that msgspec does not allow. It is empty if Raft's
+    # invariants are not checked in this run.
+    events: Mapping[str, Any] = msgspec.field(default_factory=dict, name="node_events")
+    data_dir: Path | None = msgspec.field(default=None, name="node_data_dir")  # It has `<node>/data` for each node.
+    # The lines of cluster.jsonl, which include measurements of memory and disk usage. Only the check for leaks needs
+    # them.
+    resource_samples: list[dict[str, Any]] = []
+
+
+class Machine(msgspec.Struct):
+    """What was measured on the host."""
+
+    clock_steps: list[ClockStep] = []
+    worst_stall_ns: int = 0  # the longest delay between a planned and an actual wake-up of the harness
+    was_disk_full: bool = False  # or nearly so, when the run ended
+
+
+class Expectations(msgspec.Struct):
+    """What the adapter and earlier runs say about the store."""
+
+    survives_power_cuts: bool = True
+    promised_moves: list[str] = []  # the compound faults under which the adapter forbids an outage
+    signatures: set[str] = msgspec.field(default_factory=set, name="expected_signatures")  # of earlier violations
+    is_hurried: bool = False  # see `harness/driver/examination.py`
+
+
+class Ending(msgspec.Struct):
+    """How the run ended."""
+
+    completed: bool = False  # The main loop has gone through all of its phases.
+    interrupted: bool = False
+    stopped_at_violation: bool = False
+    trace_hash: str = ""  # a digest of all events of a simulated run
