@@ -12,7 +12,8 @@ from itertools import takewhile
 
 from splitbrain.harness.analysis.excuses import EXCUSES_WITHOUT_FAULT
 from splitbrain.harness.cluster import FINAL_PHASES
-from splitbrain.harness.diagnosis.failure import Failure, Match, has_message, match_failure
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.diagnosis.signatures import has_message
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.nodes.crash_kinds import get_last_line

@@ -37,7 +37,7 @@ from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
 from splitbrain.harness.campaigns.tolerance import count_tolerated_runs
-from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_accepted
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
@@ -242,7 +242,7 @@ def _summarize_group(
 
 
 def _covers(signature: str, other: str) -> bool:
-    return match_failure(Failure(signature), Failure(other)) is Match.SAME
+    return match_accepted(Failure(signature), Failure(other)) is Match.SAME
 
 
 def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
-from splitbrain.harness.campaigns.known_failures import KnownFailure, MarkFormat
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import TargetSighting
+from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
 from splitbrain.harness.diagnosis.signatures import BUILD, parse_signature
 
 MAX_NAMED_CRASHES = 3

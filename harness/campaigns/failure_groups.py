@@ -14,10 +14,6 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.legacy_results import (
-    migrate_legacy_failure_signature,
-    migrate_legacy_failure_signatures,
-)
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.rates import Sample, find_rises, list_setups_without_rate
@@ -29,6 +25,10 @@ from splitbrain.harness.campaigns.sightings import (
     omit_secret_settings,
 )
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
+from splitbrain.harness.diagnosis.earlier_formats import (
+    migrate_legacy_failure_signature,
+    migrate_legacy_failure_signatures,
+)
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options

@@ -10,7 +10,7 @@ import datetime as dt
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from enum import IntEnum, StrEnum
+from enum import StrEnum
 from functools import cached_property
 from hashlib import blake2b
 from itertools import chain, repeat
@@ -19,20 +19,24 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checker import rules
-from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signatures
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, MISSED_UPDATE
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
+from splitbrain.harness.diagnosis.earlier_formats import (
+    MarkFormat,
+    can_overrule_wider_marks,
+    find_current_signatures,
+    list_names_to_match,
+    migrate_legacy_failure_signatures,
+    select_earlier_classes,
+)
 from splitbrain.harness.diagnosis.failure import (
     Failure,
     Match,
     can_stem_from,
-    has_message,
     list_other_forms,
+    match_accepted,
     match_failure,
     needs_conditions,
 )
-from splitbrain.harness.diagnosis.signatures import drop_offsets, is_cut_short, parse_signature
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
@@ -48,18 +52,6 @@ STRING_OR_COMMENT = re.compile(
     r"""("{3}(?:\\.|[^\\])*?"{3}|'{3}.*?'{3}|"(?:\\.|[^"\\])*"|'[^']*'|#[^\n]*)""", re.DOTALL
 )
 ENTRY_START = re.compile(r"(?m)^(?=[ \t]*\[\[\s*failure\s*\]\])")
-_FIRST_SYMPTOMS = (
-    *(rules.STALE, rules.STALE_VALUE, rules.REPLACED_TWICE, rules.NO_ORDER, rules.WRONG_SUM),
-    *(MISSED_UPDATE, "incompatible-order"),
-)
-EARLIER_RULES = {
-    rules.LOST: (*_FIRST_SYMPTOMS, rules.DIVERGED),
-    rules.DIVERGED: (*_FIRST_SYMPTOMS, rules.LOST),
-    rules.VANISHED: (*_FIRST_SYMPTOMS, rules.DIVERGED),
-    rules.STALE_OR_LOST: (rules.STALE, rules.STALE_VALUE, rules.LOST),
-    rules.STALE: (rules.LOST, rules.STALE_VALUE, rules.STALE),  # The role may have been another one.
-}
-"""What an anomaly could be called in releases that named it after its first wrong response."""
 
 
 class TriageStatus(StrEnum):
@@ -67,14 +59,6 @@ class TriageStatus(StrEnum):
 
     KNOWN = "known"
     FIXED = "fixed"
-
-
-class MarkFormat(IntEnum):
-    """Says by whose rules an entry covers failures."""
-
-    PREFIXES = 1  # up to release 1.0
-    CONDITIONS = 2  # release 1.1, which named crashes after their messages
-    CRASH_SITES = 3
 
 
 class UsualRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -103,6 +87,7 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     # If no build is named, the entry covers the symptoms in `signature` and `also`, in every build.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
+    unexplained: bool = False  # It was made for an unexplained failure, and covers no violation.
     settings: tuple[str, ...] = ()
     any_value: tuple[str, ...] = ()  # the names of settings that were left out on purpose
     requests: tuple[str, ...] = ()
@@ -135,7 +120,9 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
 
     @property
     def effective_format(self) -> MarkFormat:
-        """Earlier releases wrote no `format`."""
+        """Earlier releases wrote no `format`, and knew no unexplained failures."""
+        if self.unexplained:
+            return MarkFormat.CRASH_SITES
         return self.format or (MarkFormat.CONDITIONS if self.evidence else MarkFormat.PREFIXES)
 
     @property
@@ -179,17 +166,12 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
             return Match.DIFFERENT
         # Entries of earlier releases have no precautions in `also`.
         names = self.signatures if can_stem_from(self.signature, seen) or self.is_prefix else self.own_signatures
-        matches = {
-            match_failure(Failure(name, self.conditions), Failure(seen_name, seen.conditions))
-            for name in names
-            for seen_name in self._list_seen_names(name, seen)
-            if self._may_cover(name, seen_name)
-        }
+        matches = {match for name in names for match in self._match_name(name, self.conditions, seen)}
         return next((match for match in (Match.SAME, Match.OUTSIDE) if match in matches), Match.DIFFERENT)
 
     def is_about(self, signature: str) -> bool:
-        names = (name for name in self.own_signatures if self._may_cover(name, signature))
-        return any(match_failure(Failure(own), Failure(signature)) is Match.SAME for own in names)
+        seen = Failure(signature, is_unexplained=self.unexplained)
+        return any(Match.SAME in self._match_name(name, ConditionSet(), seen) for name in self.own_signatures)
 
     def allows_nodes(self, count: int) -> bool:
         return not (self.nodes and count) or count in self.nodes
@@ -199,29 +181,14 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         unmet = {setting.partition("=")[0] for setting in self.conditions.find_unmet(ConditionSet(fixed)).settings}
         return unmet.isdisjoint(setting.partition("=")[0] for setting in fixed)
 
-    def _list_seen_names(self, name: str, seen: Failure) -> tuple[str, ...]:
-        """An entry of an earlier release knows a crash by its former name. One that a user wrote may have today's."""
-        if self.effective_format is MarkFormat.CRASH_SITES or not seen.former_signatures:
-            return (seen.signature,)
-        may_be_current = name == seen.signature or (self.is_prefix and has_message(name))
-        return (*seen.former_signatures, seen.signature) if may_be_current else seen.former_signatures
-
-    def _may_cover(self, name: str, seen: str) -> bool:
-        """In an entry of an earlier release, a name covers all its further details, and nothing else.
-
-        In a new one, a detail that the marked runs lacked, such as a role or a crash's message, may mean another bug.
-        """
-        if self.is_prefix:
-            return f"{seen}/".startswith(f"{name}/") or is_cut_short(name, seen)
-        if parse_signature(name).name == rules.STALE and self.status == TriageStatus.KNOWN:
-            return parse_signature(seen).plain.name == rules.STALE
-        if not has_message(seen) or "/" not in name:
-            return True
-        if self.effective_format is MarkFormat.CONDITIONS:
-            return has_message(name)
-        own, other = parse_signature(name).error, parse_signature(seen).error
-        # After a fix, a crash at another offset need not be the fixed one.
-        return own == other or (self.status == TriageStatus.KNOWN and drop_offsets(own) == drop_offsets(other))
+    def _match_name(self, name: str, conditions: ConditionSet, seen: Failure) -> list[Match]:
+        own, is_fixed = Failure(name, conditions, is_unexplained=self.unexplained), self.status == TriageStatus.FIXED
+        if self.effective_format is MarkFormat.CRASH_SITES:
+            return [match_accepted(own, seen, is_fixed=is_fixed)]
+        names = list_names_to_match(
+            self.effective_format, name, seen.signature, seen.former_signatures, is_fixed=is_fixed
+        )
+        return [match_failure(own, Failure(each, seen.conditions)) for each in names]
 
     def _compute_checksum(self) -> str:
         return blake2b(msgspec.json.encode([self.signature, *self.conditions]), digest_size=4).hexdigest()
@@ -244,8 +211,7 @@ def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: s
     if planted := [entry for entry in known if entry.status == TriageStatus.KNOWN and build in entry.planted]:
         return planted
     covering = [entry for entry in known if entry.match(seen, build) is Match.SAME]
-    # Its own entry overrules wider ones. Among entries of earlier releases, that holds only for a loss after a crash.
-    can_overrule = seen.signature.endswith(f"/{AFTER_CRASH}") or not all(entry.is_prefix for entry in covering)
+    can_overrule = can_overrule_wider_marks(seen.signature, [entry.effective_format for entry in covering])
     for name in (seen.signature, *seen.former_signatures):
         if can_overrule and any(entry.signature == name for entry in covering):
             covering = [entry for entry in covering if name in entry.signatures]
@@ -256,34 +222,27 @@ def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: s
 def add_current_signatures(
     known: Sequence[KnownFailure], renamed: Collection[tuple[str, str]]
 ) -> tuple[KnownFailure, ...]:
-    """Extends the entries of earlier releases, unless the user has marked the failure again.
-
-    `renamed` has pairs of an earlier and a current signature. The file alone cannot be converted: an error that was cut
-    short does not say how it went on. A signature that has lost its error is not added: it would cover all others.
-    """
-    renamed = [(earlier, current) for earlier, current in renamed if not earlier.startswith(f"{current}/")]
+    """Extends the entries of earlier releases, unless the user has marked the failure again."""
     if not renamed:
         return tuple(known)
     listed = {name for entry in known if not entry.planted for name in entry.signatures}
     extended = []
     for entry in known:
         signatures = set() if entry.effective_format is MarkFormat.CRASH_SITES else entry.signatures
-        added = {current for earlier, current in renamed if earlier in signatures} - listed
+        added = find_current_signatures(signatures, renamed) - listed
         extended.append(replace(entry, also=(*entry.also, *sorted(added))))
     return tuple(extended)
 
 
 def find_entries_with_earlier_class(known: Sequence[KnownFailure], signature: str) -> list[str]:
     """Returns the known signatures that an earlier release may have given to this failure. They do not cover it."""
-    store, colon, rule = signature.partition("/")[0].rpartition(": ")
-    earlier_names = [f"{store}{colon}{earlier}" for earlier in EARLIER_RULES.get(rule, ())]
     listed = {
         name
         for entry in known
         if entry.status == TriageStatus.KNOWN and not entry.planted and entry.is_prefix
         for name in entry.signatures
     }
-    return sorted(name for name in listed if name.partition("/")[0] in earlier_names)
+    return select_earlier_classes(listed, signature)
 
 
 def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.earlier_formats import RECOVERY_STEPS
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS

@@ -17,14 +17,13 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
-from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, MarkFormat, TriageStatus
+from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
 from splitbrain.harness.campaigns.rates import Sample, update_rates
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
+from splitbrain.harness.diagnosis.earlier_formats import MarkFormat, choose_mark_format
 from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
-from splitbrain.harness.diagnosis.signatures import parse_signature
-from splitbrain.harness.outcome import Check
 
 
 class Marker:
@@ -192,19 +191,13 @@ def _make_entry(
         note=next((old.note for old in withdrawn if old.note), ""),
         # The example command omits the path to `splitbrain`, which may differ on other users' machines.
         example=f"splitbrain {group.command.partition(' ')[2]}" if group.command else "",
-        format=MarkFormat.CONDITIONS if any(map(_is_named_by_earlier_release, sightings)) else MarkFormat.CRASH_SITES,
+        format=min(choose_mark_format(each.failure.signature, each.failure.former_signatures) for each in sightings),
     )
     if withdrawn and status == TriageStatus.FIXED:  # It must not come back wherever it was known.
         entry = replace(entry, evidence=withdrawn[0].evidence)
         entry = entry.with_conditions(reduce(ConditionSet.widen, (old.conditions for old in withdrawn)))
         return reduce(_widen_entry, sightings, entry)
     return _limit_to_fixed_settings(entry, sightings) if entry.is_unconditional else entry
-
-
-def _is_named_by_earlier_release(sighting: TargetSighting) -> bool:
-    """A stored campaign can be marked after an upgrade."""
-    is_crash = parse_signature(sighting.failure.signature).rule in {Check.EXIT, Check.LOG, Check.ASSERTION}
-    return is_crash and not sighting.failure.former_signatures
 
 
 def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:

@@ -10,20 +10,22 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signature
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
-    MarkFormat,
     TriageStatus,
     find_deciding_entries,
 )
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.earlier_formats import (
+    MarkFormat,
+    compute_earlier_finding_signature,
+    migrate_legacy_failure_signature,
+)
 from splitbrain.harness.diagnosis.failure import Failure, Match
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import (
-    compute_earlier_finding_signature,
     compute_finding_signature,
     parse_signature,
 )

@@ -24,8 +24,9 @@ from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.rates import JudgedRun
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, judge_sightings
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import find_group_signature
-from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature, compute_finding_signature
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome

@@ -2,6 +2,13 @@
 
 A signature *covers* itself and its special cases: `stale-read` covers `stale-read/follower`. Two signatures are
 *related* if one bug can give both, although neither need cover the other.
+
+`match_failure` asks whether two failures may be one bug, as replays and evidence do. `match_accepted` asks whether a
+failure may be set aside because of another, as marks, campaigns and `compare` do. It is stricter, since a guess must
+not pass a night:
+
+- A detail that the accepted failure lacked, such as a role or a crash's message, may mean another bug.
+- An unexplained failure covers no violation. Whoever accepted it had seen no proof.
 """
 
 from __future__ import annotations
@@ -11,10 +18,12 @@ from enum import Enum, auto
 from functools import lru_cache
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import RESTART, ConditionSet
+from splitbrain.harness.diagnosis.earlier_formats import is_cut_short
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES, FOLLOWER
 from splitbrain.harness.diagnosis.signatures import (
@@ -24,7 +33,7 @@ from splitbrain.harness.diagnosis.signatures import (
     Signature,
     compute_finding_signature,
     drop_offsets,
-    is_cut_short,
+    has_message,
     parse_signature,
 )
 
@@ -35,6 +44,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     signature: str
     conditions: ConditionSet = ConditionSet()
     former_signatures: tuple[str, ...] = ()  # of a crash that was seen; see `Finding`
+    is_unexplained: bool = False  # It proves no violation, but the store may be the reason for it.
 
 
 class Match(Enum):
@@ -48,7 +58,9 @@ class Match(Enum):
 
 def identify(finding: Finding) -> Failure:
     """Returns the failure without conditions, which only the whole run can tell."""
-    return Failure(compute_finding_signature(finding), former_signatures=finding.former_signatures)
+    return Failure(
+        compute_finding_signature(finding), ConditionSet(), finding.former_signatures, finding.is_unexplained
+    )
 
 
 def identify_primary(findings: Sequence[Finding]) -> Failure | None:
@@ -64,20 +76,32 @@ def match_failure(expected: Failure, seen: Failure) -> Match:
         _match_signatures(expected.signature, former) is Match.SAME for former in seen.former_signatures
     ):
         match = Match.SAME
+    if match is Match.SAME and expected.is_unexplained and not seen.is_unexplained:
+        match = Match.POSSIBLE
     if match is not Match.DIFFERENT and expected.conditions and expected.conditions.find_unmet(seen.conditions):
         return Match.OUTSIDE if match is Match.SAME else Match.DIFFERENT
     return match
 
 
+def match_accepted(accepted: Failure, seen: Failure, *, is_fixed: bool = False) -> Match:
+    """Never returns `POSSIBLE`, and ignores former signatures. With `is_fixed`, the first one must not come back."""
+    match = match_failure(accepted, replace(seen, former_signatures=()))
+    own, other = parse_signature(accepted.signature), parse_signature(seen.signature)
+    if own.name == rules.STALE and not is_fixed:
+        has_same_details = other.plain.name == rules.STALE
+    elif "/" in own.name and has_message(seen.signature):
+        # After a fix, a crash at another offset need not be the fixed one.
+        has_same_details = own.error == other.error or (
+            not is_fixed and drop_offsets(own.error) == drop_offsets(other.error)
+        )
+    else:
+        has_same_details = True
+    return match if has_same_details and match is not Match.POSSIBLE else Match.DIFFERENT
+
+
 def needs_conditions(signature: str) -> bool:
     """Only a crash with a function of the store identifies its bug."""
     return not parse_signature(signature).site.startswith("in ")
-
-
-def has_message(signature: str) -> bool:
-    """Returns whether it quotes a crash. The error of a node that runs on may be routine."""
-    parsed = parse_signature(signature)
-    return bool(parsed.error) and parsed.rule != "liveness"
 
 
 def list_other_forms(signature: str) -> list[str]:

@@ -25,8 +25,6 @@ READ_OPTIONS = {
 CIRCUMSTANCE = re.compile(rf"/(?:{RESTARTED}|{AFTER_CRASH})$|(?:(?<=/get)|(?<=/scan)):[a-z-]+$")
 NODE_ERROR = re.compile(r"(?:exit(?:/(?:signal|status) -?\d+)?|log|assertion|liveness/reads)(?:/(.*))?", re.DOTALL)
 RUST_OS_ERROR = re.compile(r"\bOs \{ code: \d+, kind: (\w+)")
-# An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
-LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
 SITE = re.compile(r"(?:^|/)((?:in|at) [^/]+)$")  # see `harness/nodes/crashes/record.py`
 OFFSET = re.compile(r"\+0x[\da-f]+")
 BUILD = re.compile(r" \(build [\da-f]+\)$")  # in which the offsets hold
@@ -114,6 +112,12 @@ def compute_finding_signature(finding: Finding) -> str:
     return "/".join(part for part in parts if part)
 
 
+def has_message(signature: str) -> bool:
+    """Returns whether it quotes a crash. The error of a node that runs on may be routine."""
+    parsed = parse_signature(signature)
+    return bool(parsed.error) and parsed.rule != "liveness"
+
+
 def drop_offsets(signature: str) -> str:
     """Returns what the crash of a stripped program has in common with the same crash in another build."""
     return OFFSET.sub("", BUILD.sub("", signature))
@@ -123,14 +127,6 @@ def find_rust_error_kind(masked_error: str, text: str) -> str:
     """`error_signature` leaves only "Os #" of every I/O error in Rust, so one known error would cover all others."""
     os_error = RUST_OS_ERROR.search(text) if "Os #" in masked_error else None
     return os_error[1] if os_error else ""
-
-
-def compute_earlier_finding_signature(finding: Finding) -> str | None:
-    """Returns the signature that a node's error had before 1.0, or None if its text has not changed."""
-    if not finding.earlier_error:
-        return None
-    rule = "" if finding.check == Check.LOG else finding.rule
-    return "/".join(part for part in (str(finding.check), rule, finding.earlier_error) if part)
 
 
 def mask_run_specific_values(message: str) -> str:
@@ -143,16 +139,3 @@ def mask_run_specific_values(message: str) -> str:
     for pattern in VALUE_PATTERNS:
         message = pattern.sub("#", message)
     return message.replace("0", "#")
-
-
-def is_cut_short(entry: str, signature: str) -> bool:
-    """Earlier releases cut an error at a place that depended on the length of its paths, and then added the frame.
-
-    Only a cut inside a word can be told from a complete error, which must not cover longer ones.
-    """
-    if not LONG_ERROR_ENTRY.fullmatch(entry):
-        return False
-    frame = match[0] if (match := TRAILING_FRAME.search(entry)) else ""
-    error = entry.removesuffix(frame)
-    is_inside_word = error[-1].isalpha() and signature[len(error) : len(error) + 1].isalpha()
-    return is_inside_word and signature.startswith(error) and signature.endswith(frame)

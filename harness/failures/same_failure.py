@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
-from splitbrain.harness.diagnosis.signatures import compute_earlier_finding_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 

@@ -28,6 +28,7 @@ from splitbrain.harness.diagnosis.failure import (
     Match,
     identify,
     list_other_forms,
+    match_accepted,
     match_failure,
     needs_conditions,
 )
@@ -98,7 +99,7 @@ class BuildFailures:
             own
             for own in self.signatures
             for form in _list_forms(own)
-            if match_failure(Failure(form), Failure(signature)) is Match.SAME
+            if match_accepted(Failure(form), Failure(signature)) is Match.SAME
         }
         return sum(any(failure.signature in covering for failure in run) for run in self.by_run)
 
@@ -106,7 +107,7 @@ class BuildFailures:
         """Returns the signatures that this build's failures do not cover, each with the conditions that it lacked."""
         uncovered = {}
         for seen in failures:
-            by_match = {match_failure(expected, seen): expected for expected in self._expected}
+            by_match = {match_accepted(expected, seen): expected for expected in self._expected}
             if Match.SAME not in by_match:
                 needed = by_match[Match.OUTSIDE].conditions if Match.OUTSIDE in by_match else ConditionSet()
                 uncovered[seen.signature] = needed.find_unmet(seen.conditions)

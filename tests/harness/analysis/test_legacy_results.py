@@ -11,9 +11,9 @@ import pytest
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
-    migrate_legacy_failure_signature,
     parse_legacy_failure_messages,
 )
+from splitbrain.harness.diagnosis.earlier_formats import migrate_legacy_failure_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures

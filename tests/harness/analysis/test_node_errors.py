@@ -7,10 +7,10 @@ from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.signatures import (
-    compute_earlier_finding_signature,
     compute_violation_signatures,
 )
 from splitbrain.harness.failures.same_failure import has_repeat

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec, choose_seeds
 from splitbrain.harness.config.plan import Plan
@@ -53,6 +55,15 @@ def test_undecided_form_of_a_loss_is_not_new_but_a_loss_is() -> None:
     assert compare_measured_runs(lost, [*lost[:6], *undecided[6:]]).outcome == Outcome.PASS
     assert compare_measured_runs(lost, undecided).outcome == Outcome.INCONCLUSIVE
     assert compare_measured_runs(undecided, lost).outcome == Outcome.VIOLATION
+
+
+@pytest.mark.parametrize(
+    "vague, specific", [("stale-read", "stale-read/leader"), ("exit/signal 6", "exit/signal 6/two leaders/in elect")]
+)
+def test_vague_failure_of_a_covers_itself_but_no_specific_one_of_b(vague: str, specific: str) -> None:
+    runs_a = make_runs(12, vague)
+    assert compare_measured_runs(runs_a, make_runs(12, vague, specific)).lines[0] == f"only bug:no-dedup had {specific}"
+    assert compare_measured_runs(runs_a, make_runs(12, vague)).outcome == Outcome.PASS
 
 
 def test_symptom_that_only_b_has_counts() -> None:
