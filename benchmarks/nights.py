@@ -110,7 +110,7 @@ def play_store(project: Project, night_count: int, rng: Random) -> Iterator[tupl
     seen: set[str] = set()
     for night in range(1, night_count + 1):
         report = project.play_night(bugs, rng)
-        signatures, outcome = set(report.results.tallies[0].violations), report.outcome
+        signatures, outcome = set(report.results.tallies[0].failures), report.outcome
         if signatures <= seen:
             yield "an unchanged night is red", outcome != Outcome.PASS
         else:

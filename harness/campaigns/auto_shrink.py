@@ -56,7 +56,7 @@ def shrink_new_failures(report: CampaignReport, progress: ProgressReporter) -> N
 def _should_shrink_group(report: CampaignReport, group: FailureGroup) -> bool:
     example = group.best_bucket.example
     is_simulated = report.metadata.cells[example.cell].plan.cluster == "sim"
-    return bool(is_simulated and example.run and group.status != GroupStatus.KNOWN)
+    return bool(is_simulated and example.run and not example.is_unexplained and group.status != GroupStatus.KNOWN)
 
 
 def _shrink_example(bucket: FailureBucket, budget_seconds: float) -> None:

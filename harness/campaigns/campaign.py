@@ -6,7 +6,7 @@
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
 - `progress_journal.py` stores the results, and `tallies.py` counts them.
 
-A run that passed or found a violation is never retried. Only a run with an infrastructure error may be.
+A run that passed or has a failure is never retried. Only a run with an infrastructure error may be.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import hide_plan_secrets
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
@@ -163,8 +164,8 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     If a comparison is interrupted or fails, the campaign counts as unfinished, but keeps its other results.
     """
 
-    def find_new_signatures(cell_index: int, run: RunResult) -> list[str]:
-        return [sighting.failure.signature for sighting in report.find_failing_sightings(cell_index, run)]
+    def find_new_failures(cell_index: int, run: RunResult) -> list[Failure]:
+        return [sighting.failure for sighting in report.find_failing_sightings(cell_index, run)]
 
     for cell_index, cell in enumerate(report.metadata.cells):
         if not cell.against:
@@ -174,7 +175,7 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
         try:
             write_campaign_outputs(unfinished)
             spec = _build_comparison_spec(cell, report.folder)
-            comparison = compare_builds(spec, progress, find_new_signatures=partial(find_new_signatures, cell_index))
+            comparison = compare_builds(spec, progress, find_new_failures=partial(find_new_failures, cell_index))
         except (KeyboardInterrupt, ClusterError, UsageError, ResultsWriteError, OSError) as error:
             progress.print_message(f"the comparison did not finish: {str(error) or 'interrupted'}")
             return unfinished

@@ -36,8 +36,7 @@ from splitbrain.harness.campaigns.rates import Rise, find_rises
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
-from splitbrain.harness.campaigns.tolerance import count_tolerated_runs
-from splitbrain.harness.diagnosis.failure import Failure, Match, match_accepted
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
@@ -46,6 +45,14 @@ from splitbrain.harness.reports.causes.experiment import Conclusion, read_experi
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import list_faults_active_at_violation
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.runner.classification import (
+    Tolerance,
+    are_unjudged_tolerated,
+    count_unjudged,
+    decide_outcome,
+    judge_failure,
+    share_allowance,
+)
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import join_with_and
 
@@ -87,7 +94,19 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     @property
     def tolerated_runs(self) -> dict[int, int]:
-        return count_tolerated_runs(self.results, self.tolerate)
+        """Returns, by cell, how many runs that were not judged do not count."""
+        pairs = enumerate(zip(self.results.tallies, self._list_tolerances(), strict=True))
+        return {
+            index: count_unjudged(tally.classes)
+            for index, (tally, tolerance) in pairs
+            if are_unjudged_tolerated(tally.classes, tolerance)
+        }
+
+    def _list_tolerances(self) -> list[Tolerance]:
+        cells = self.results.cells
+        fresh_runs = [tally.classes for cell, tally in zip(cells, self.results.tallies, strict=True) if cell.fresh]
+        shared = iter(share_allowance(fresh_runs, self.tolerate))
+        return [next(shared) if cell.fresh else Tolerance.IDLE if cell.in_memory else Tolerance.NONE for cell in cells]
 
     @property
     def comparisons(self) -> list[CellComparison]:
@@ -117,7 +136,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
             f"{cell.count - tally.run_count:,} of {cell.count:,} runs of {cell.label}"
             for index, (cell, tally) in enumerate(zip(self.metadata.cells, self.results.tallies, strict=True))
             if self.ended and cell.regression and 0 < tally.run_count < cell.count
-            if not self.results.has_new_failure(index)
+            if not self.results.has_new_violation(index)
         ]
 
     @property
@@ -135,19 +154,14 @@ class CampaignReport(msgspec.Struct, frozen=True):
         """Returns the worst outcome, ignoring known failures. An incomplete campaign is at best inconclusive."""
         outcomes = [comparison.outcome for comparison in self.compared]
         outcomes += (self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count)
-        if self.rises:
-            outcomes.append(Outcome.VIOLATION)
+        outcomes += (judge_failure(is_unexplained=rise.is_unexplained) for rise in self.rises)
         if not self.ended or self.missing_clusters or self.has_skipped_matrix:
             outcomes.append(Outcome.INCONCLUSIVE)
         return worst_outcome(outcomes)
 
     def decide_cell(self, cell_index: int) -> Outcome:
-        tally = self.results.tallies[cell_index]
-        if self.results.has_new_failure(cell_index):
-            return Outcome.VIOLATION
-        if cell_index in self.tolerated_runs:
-            return Outcome.PASS
-        return Outcome.INFRASTRUCTURE if tally.outcomes[Outcome.INFRASTRUCTURE] else Outcome.INCONCLUSIVE
+        runs, tolerance = self.results.tallies[cell_index].classes, self._list_tolerances()[cell_index]
+        return decide_outcome(runs, self.results.judge_failures(cell_index), tolerance)
 
     def find_known_signatures(self, cell_index: int) -> set[str]:
         """Returns the signatures whose sightings in this cell are all known."""
@@ -157,10 +171,12 @@ class CampaignReport(msgspec.Struct, frozen=True):
     def find_failing_sightings(self, cell_index: int, record: RunResult) -> dict[TargetSighting, str]:
         """Returns the sightings of a run that fail the campaign, with their messages."""
         target = replace(self.results.targets[cell_index], name=record.build)  # A comparison has two builds.
-        row = summarize_run_for_campaign(record)
+        row, findings = summarize_run_for_campaign(record), (*record.findings, *record.symptoms)
         failing = {}
         for signature, reason in (row.reasons_by_signature | row.symptoms).items():
-            sighting = target.find_sighting(signature, record.observation, (*record.findings, *record.symptoms))
+            sighting = target.find_sighting(
+                signature, record.observation, findings, is_unexplained=signature in row.unexplained
+            )
             status = sighting.judge(self.known)
             if status == GroupStatus.BACK or (status == GroupStatus.NEW and signature in row.signatures):
                 failing[sighting] = reason
@@ -242,7 +258,7 @@ def _summarize_group(
 
 
 def _covers(signature: str, other: str) -> bool:
-    return match_accepted(Failure(signature), Failure(other)) is Match.SAME
+    return match_failure(Failure(signature), Failure(other)) is Match.SAME
 
 
 def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:

@@ -1,4 +1,4 @@
-"""Makes an experiment for each failure on real nodes whose conditions are open, after a campaign's last run."""
+"""Makes an experiment for each violation on real nodes whose conditions are open, after a campaign's last run."""
 
 from __future__ import annotations
 
@@ -91,7 +91,8 @@ def run_experiments_on_new_failures(
 def add_violations_of_experiments(report: CampaignReport) -> CampaignReport:
     """Returns the report with a group for each violation that only an experiment has met."""
     results = report.results
-    subjects = {example.run: example for bucket in results.buckets.values() for example in bucket.examples.values()}
+    examples = (example for bucket in results.buckets.values() for example in bucket.examples.values())
+    subjects = {example.run: example for example in examples if not example.is_unexplained}
     for run, example in subjects.items():
         if run and (experiment := read_experiment(Path(run))):
             results.add_experiment(example, experiment)
@@ -105,7 +106,7 @@ def _select_subjects(results: CampaignResults, known: Sequence[KnownFailure]) ->
     for group in results.group_failures():
         bucket = group.best_bucket
         example, plan = bucket.example, results.cells[bucket.cell].plan
-        if not (example.run and example.is_primary and can_experiment_with(plan)):
+        if example.is_unexplained or not (example.run and example.is_primary and can_experiment_with(plan)):
             continue
         is_known = judge_sightings(known, bucket.examples) == GroupStatus.KNOWN
         marks = (mark for sighting in bucket.examples for mark in sighting.find_entries(known))

@@ -21,6 +21,7 @@ from splitbrain.harness.campaigns.sightings import (
     GroupStatus,
     Target,
     TargetSighting,
+    are_unexplained,
     judge_sightings,
     omit_secret_settings,
 )
@@ -29,6 +30,7 @@ from splitbrain.harness.diagnosis.earlier_formats import (
     migrate_legacy_failure_signature,
     migrate_legacy_failure_signatures,
 )
+from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
@@ -105,6 +107,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
     kept_cause: str = ""  # what the latest experiment that decided has shown, in this night or an earlier one
     is_primary: bool = True  # whether the report of `run` is about this failure
+    is_unexplained: bool = False  # whether the runs that give it its status prove no violation
 
     @property
     def remarks(self) -> list[str]:
@@ -114,19 +117,26 @@ class GroupSummary(msgspec.Struct, frozen=True):
             words.append(f"{len(self.last_words) - MAX_LAST_WORDS} more last words are in `triage --json`")
         if words:
             words.insert(0, "not identified: no function of the store is known, so this may be several bugs")
-        return [*self.differences, *evidence, *words, *(f"warning: {warning}" for warning in self.warnings)]
+        is_open = self.is_unexplained and self.status in {GroupStatus.NEW, GroupStatus.BACK}
+        advice = [advise_on_unexplained(self.id)] if is_open else []
+        return [*advice, *self.differences, *evidence, *words, *(f"warning: {warning}" for warning in self.warnings)]
 
     @property
     def title(self) -> str:
-        return textwrap.shorten(describe_failure_signature(self.signature), MAX_TITLE_LENGTH, placeholder=" ...")
+        title = textwrap.shorten(describe_failure_signature(self.signature), MAX_TITLE_LENGTH, placeholder=" ...")
+        return name_failure(title, is_unexplained=self.is_unexplained)
 
     @property
     def all_signatures(self) -> list[str]:
         return [self.signature, *self.other_signatures]
 
 
+def advise_on_unexplained(group_id: str) -> str:
+    return f"the store may be the reason, but nothing proves it: fix it, or mark it with `triage --known {group_id}`"
+
+
 class SymptomSummary(msgspec.Struct, frozen=True):
-    """A violation that the campaign has seen only as a symptom of others, and that no earlier campaign had."""
+    """A failure that the campaign has seen only as a symptom of others, and that no earlier campaign had."""
 
     signature: str
     runs: int
@@ -146,8 +156,8 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     runs: int
     groups: list[GroupSummary]
     folder: str = ""
-    # These two fields describe the runs that were inconclusive or had an infrastructure error: how many there were, and
-    # what went wrong in the first one.
+    # These two fields describe the runs with neither a verdict nor a failure: how many there were, and what went wrong
+    # in the first one.
     runs_without_result: int = msgspec.field(default=0, name="without_result")
     first_no_result_reason: str = msgspec.field(default="", name="why")
     failed_comparisons: list[str] = msgspec.field(default_factory=list, name="worse")
@@ -184,8 +194,10 @@ def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Seq
     """Returns the group with all that depends on the marks."""
     entries = dict.fromkeys(entry for sighting in group.sightings for entry in sighting.find_entries(known))
     notes = (entry.note for entry in entries)
-    rises = [rise.describe() for rise in find_rises(entries, samples)]
-    status = judge_sightings(known, group.sightings)
+    rises = list(find_rises(entries, samples))
+    status, is_unexplained = judge_sightings(known, group.sightings), are_unexplained(known, group.sightings)
+    if rises and status == GroupStatus.KNOWN:
+        status, is_unexplained = GroupStatus.RISEN, all(rise.is_unexplained for rise in rises)
     differences = (sighting.describe_difference(known) for sighting in group.sightings)
     warnings = []
     if unnamed := sorted({setting for each in group.sightings for setting in _list_unnamed_settings(each, known)}):
@@ -200,9 +212,10 @@ def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Seq
         )
     return replace(
         group,
-        status=GroupStatus.RISEN if rises and status == GroupStatus.KNOWN else status,
+        status=status,
+        is_unexplained=is_unexplained,
         note="; ".join(dict.fromkeys(filter(None, notes))),
-        differences=[*dict.fromkeys(filter(None, differences)), *rises],
+        differences=[*dict.fromkeys(filter(None, differences)), *(rise.describe() for rise in rises)],
         warnings=warnings,
     )
 

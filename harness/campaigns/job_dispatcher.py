@@ -16,7 +16,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
 from splitbrain.harness.campaigns.experiments import compute_reserved_seconds
-from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
+from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, can_retry, is_interrupted_without_failure
 from splitbrain.harness.campaigns.known_failures import KnownFailure, add_current_signatures, read_known_failures
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
@@ -28,6 +28,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
+from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -71,7 +72,7 @@ class JobDispatcher:
             str(folder.parent),
             folder.name,
             has_time_budget=bool(metadata.budget_seconds),
-            has_new_failure=self._results.has_new_failure,
+            has_new_violation=self._results.has_new_violation,
         )
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
         # A failing seed is simulated a second time to save its logs and history. Once per kind of failure is enough, so
@@ -274,13 +275,13 @@ class JobDispatcher:
                 self._folder, self._metadata.cells, self._progress, only=result.key
             )
             result = next(recovered, result)
-        if is_interrupted_without_violation(result.record):
+        if is_interrupted_without_failure(result.record):
             # An interrupted job is not recorded as finished, so it runs again when the campaign is resumed.
             self._is_stopping = True
             return
         self._attempts[result.key] += 1
         attempts, max_retries = self._attempts[result.key], self._campaign.retries
-        if result.record.outcome == Outcome.INFRASTRUCTURE and attempts <= max_retries:
+        if can_retry(result.record) and attempts <= max_retries:
             self._progress.print_message(f"  {result.record.reasons[0]}: trying again ({attempts} of {max_retries})")
             self._priority_jobs.append(job)
             return
@@ -288,7 +289,7 @@ class JobDispatcher:
         # Count the result before writing it to the journal. If the disk is full and the write raises, a violation in
         # this result is then still reflected in the campaign's outcome.
         self._count_job_result(result)
-        if result.record.outcome == Outcome.VIOLATION:
+        if classify_run(result.record).has_failure:
             self._results.apply_marks(self._marks)
             self._note_early_stops()
         self._journal.append_result(replace(result, early_stops=self._early_stops))
@@ -308,14 +309,14 @@ class JobDispatcher:
 
         Normally, only one seed is rerun for each distinct failure of a configuration.
         """
-        failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
+        failed_rows = [row for row in result.rows if row.classification.has_failure]
         for index, row in enumerate(failed_rows):
-            key = result.cell, next(iter(row.signatures), "")
+            keys = {(result.cell, name) for name in (next(iter(row.signatures), ""), *row.unexplained)}
             # Rerun one seed for each new kind of failure, because the first simulation saved no logs or history. If the
             # user has listed the seeds explicitly, also rerun each job's first failing seed, even if that kind of
             # failure has been seen before.
-            if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
-                self._rerun_signatures.add(key)
+            if not keys <= self._rerun_signatures or (index == 0 and not cell.fresh):
+                self._rerun_signatures |= keys
                 rerun = make_job_to_rerun_failing_seed(
                     result.cell, cell, row.seed, str(self._folder.parent), self._folder.name
                 )

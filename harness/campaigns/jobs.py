@@ -10,7 +10,7 @@ import logging
 import shlex
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -18,8 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.seed_search import (
-    compute_overall_outcome,
-    is_inconclusive_from_low_activity,
+    find_failed_run,
     simulate_seeds,
 )
 from splitbrain.harness.cluster import ClusterError
@@ -27,12 +26,23 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding, format_outcome_counts
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.diagnosis.signatures import (
+    compute_violation_signatures,
+    select_failures,
+    select_symptoms,
+)
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.classification import (
+    Classification,
+    RunClass,
+    Tolerance,
+    classify_run,
+    decide_unmarked_outcome,
+)
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.search.history import SearchHistory
@@ -92,13 +102,18 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     operations: tuple[int, int, int]  # The numbers of operations that completed as ok, fail and info.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    # Messages that say why the run did not pass. The first messages describe the violations, one for each label in
+    # Messages that say why the run did not pass. The first messages describe the failures, one for each label in
     # `signatures` and in the same order.
     reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
-    signatures: tuple[str, ...] = ()  # Short labels for the run's violations, with likely root causes first.
+    signatures: tuple[str, ...] = ()  # of the run's failures, with likely root causes first
     is_idle: bool = False  # Whether the run was inconclusive only because too few operations or faults happened.
-    symptoms: dict[str, str] = {}  # the message of each further violation, by its signature
+    symptoms: dict[str, str] = {}  # the message of each further failure, by its signature
+    unexplained: tuple[str, ...] = ()  # those of `signatures` and `symptoms` that prove no violation
+
+    @property
+    def classification(self) -> Classification:
+        return Classification.of(self.outcome, has_failure=bool(self.signatures), is_idle=self.is_idle)
 
     @property
     def reasons_by_signature(self) -> dict[str, str]:
@@ -204,7 +219,7 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
     """
     variants: dict[str, dict[str, int]] = {}
     for row in rows:
-        if row.signatures and row.signatures[0] not in variants:
+        if row.outcome == Outcome.VIOLATION and row.signatures and row.signatures[0] not in variants:
             scenario = generate_scenario(replace(plan, seed=row.seed))
             variants[row.signatures[0]] = count_violations_in_retimed_reruns(scenario, row.signatures[0])
     return variants
@@ -237,23 +252,14 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
     return compute_violation_signatures(simulation.analysis.findings)
 
 
-def format_one_message_per_violation_type(findings: Sequence[Finding]) -> dict[str, str]:
-    """Maps each type of violation in a run, such as `stale-read/follower`, to a message that describes it.
-
-    Likely root causes come first. If several violations have the same type, the message of the first one is used.
-    """
-    reasons = {compute_finding_signature(finding): format_finding_as_line(finding) for finding in reversed(findings)}
-    return {signature: reasons[signature] for signature in compute_violation_signatures(findings)}
+def format_failures(failures: Mapping[str, Finding]) -> dict[str, str]:
+    return {signature: format_finding_as_line(finding) for signature, finding in failures.items()}
 
 
 def summarize_run_for_campaign(record: RunResult) -> SeedResult:
-    failure_reasons = format_one_message_per_violation_type(record.findings)
+    failures, symptoms = select_failures(record.findings), select_symptoms(record.findings, record.symptoms)
+    failure_reasons = format_failures(failures)
     other_reasons = [reason for reason in record.reasons if reason not in failure_reasons.values()]
-    symptoms = {
-        signature: format_finding_as_line(finding)
-        for finding in reversed([*record.findings, *record.symptoms])
-        if finding.is_store_failure and (signature := compute_finding_signature(finding)) not in failure_reasons
-    }
     counts = record.operations
     return SeedResult(
         seed=record.seed,
@@ -264,8 +270,9 @@ def summarize_run_for_campaign(record: RunResult) -> SeedResult:
         reasons=() if record.outcome == Outcome.PASS else (*failure_reasons.values(), *other_reasons),
         run=record.run.rpartition("/")[2],
         signatures=tuple(failure_reasons),
-        is_idle=is_inconclusive_from_low_activity(record),
-        symptoms=symptoms,
+        is_idle=classify_run(record).run_class is RunClass.IDLE,
+        symptoms=format_failures(symptoms),
+        unexplained=tuple(name for name, finding in (failures | symptoms).items() if finding.is_unexplained),
     )
 
 
@@ -300,10 +307,10 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
     for row in rows:
         row.reasons = row.reasons[: max(MAX_REASONS_PER_SEED, len(row.signatures))]
 
-    summary = make_run_result(job.plan, compute_overall_outcome([(row.outcome, row.is_idle) for row in rows]), [])
-    if violation := next((record for record in records if record.outcome == Outcome.VIOLATION), None):
-        summary.seed, summary.reasons = violation.seed, violation.reasons
-        summary.failure, summary.findings = violation.failure, violation.findings
+    summary = make_run_result(job.plan, decide_unmarked_outcome(records, Tolerance.IDLE), [])
+    if failed := find_failed_run(records):
+        summary.seed, summary.reasons = failed.seed, failed.reasons
+        summary.failure, summary.findings = failed.failure, failed.findings
     else:
         summary.reasons = [f"{format_count(len(rows), 'seed')} ({format_outcome_counts(row.outcome for row in rows)})"]
     summary.operations = {
@@ -316,5 +323,10 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
     return JobResult(job.cell, job.number, summary, rows, coverage.runs_by_probe, variants)
 
 
-def is_interrupted_without_violation(record: RunResult) -> bool:
-    return record.is_interrupted and record.outcome != Outcome.VIOLATION
+def can_retry(record: RunResult) -> bool:
+    """A retry may pass, so a run with a failure gets none."""
+    return record.outcome == Outcome.INFRASTRUCTURE and not classify_run(record).has_failure
+
+
+def is_interrupted_without_failure(record: RunResult) -> bool:
+    return record.is_interrupted and not classify_run(record).has_failure

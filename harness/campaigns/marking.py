@@ -4,6 +4,8 @@ A new mark has only the settings that the user fixed. It is *widened* by each ma
 and *narrowed* by each condition that the evidence supports. A provisional entry remembers in `seen_with` what all its
 marked sightings had in common, and is never narrowed beyond that, even when their runs are long forgotten.
 
+An unexplained failure gets an entry of its own, so that marking it never widens what is known about violations.
+
 A setting is *transient* if each night has another value, as with the path to a nightly build. Widening drops it.
 """
 
@@ -54,10 +56,11 @@ class Marker:
         sightings = [replace(each, failure=each.find_marked_failure(known)) for each in group.sightings]
         group = replace(group, sightings=sightings)
         withdrawn = self._withdraw_opposite_marks(group, status)
-        sightings_by_position: dict[int | None, list[TargetSighting]] = {}
+        sightings_by_entry: dict[tuple[int | None, bool], list[TargetSighting]] = {}
         for sighting in group.sightings:
-            sightings_by_position.setdefault(self._find_entry(group, sighting, status), []).append(sighting)
-        for position, sightings in sightings_by_position.items():
+            key = self._find_entry(group, sighting, status), _needs_unexplained_entry(group, sighting, status)
+            sightings_by_entry.setdefault(key, []).append(sighting)
+        for (position, _), sightings in sightings_by_entry.items():
             if position is None:
                 self._store(self._next_position, _make_entry(group, sightings, status, withdrawn))
                 self._next_position += 1
@@ -80,6 +83,9 @@ class Marker:
             today = dt.datetime.now(dt.UTC).date()
             entry = entry.with_conditions(entry.conditions)
             entry = replace(entry, status=TriageStatus.FIXED, also=also, since=today, nodes=(), rates=())
+            entry = replace(
+                entry, unexplained=False, format=MarkFormat.CRASH_SITES if entry.unexplained else entry.format
+            )
         self._store(position, entry)
 
     def narrow_marks(self, *, include_unmarked: bool) -> None:
@@ -146,7 +152,8 @@ class Marker:
                 continue
             is_covered = entry.match(failure, build) is Match.SAME and entry.allows_nodes(sighting.target.nodes)
             is_about_it = entry.is_about(failure.signature)
-            if is_covered or is_about_it or entry.is_about(group.signature):
+            is_same_kind = entry.unexplained == _needs_unexplained_entry(group, sighting, status)
+            if is_covered or (is_same_kind and (is_about_it or entry.is_about(group.signature))):
                 distances = [
                     len(list(own.find_unmet(failure.conditions))) for own in (entry.conditions, entry.seen_with)
                 ]
@@ -184,6 +191,7 @@ def _make_entry(
         also=tuple(dict.fromkeys([*others, *forms])),
         planted=planted,
         status=status,
+        unexplained=_needs_unexplained_entry(group, sightings[0], status),
         evidence=()
         if needs_conditions(signature)
         else ("needs no conditions: its message and its place in the code identify it",),
@@ -191,13 +199,25 @@ def _make_entry(
         note=next((old.note for old in withdrawn if old.note), ""),
         # The example command omits the path to `splitbrain`, which may differ on other users' machines.
         example=f"splitbrain {group.command.partition(' ')[2]}" if group.command else "",
-        format=min(choose_mark_format(each.failure.signature, each.failure.former_signatures) for each in sightings),
+        format=min(map(_choose_format, sightings)),
     )
     if withdrawn and status == TriageStatus.FIXED:  # It must not come back wherever it was known.
         entry = replace(entry, evidence=withdrawn[0].evidence)
         entry = entry.with_conditions(reduce(ConditionSet.widen, (old.conditions for old in withdrawn)))
         return reduce(_widen_entry, sightings, entry)
     return _limit_to_fixed_settings(entry, sightings) if entry.is_unconditional else entry
+
+
+def _needs_unexplained_entry(group: GroupSummary, sighting: TargetSighting, status: TriageStatus) -> bool:
+    """A fixed failure is back in either form, and a planted bug explains all failures of its build."""
+    return sighting.failure.is_unexplained and status == TriageStatus.KNOWN and not _list_planted_builds(group)
+
+
+def _choose_format(sighting: TargetSighting) -> MarkFormat:
+    failure = sighting.failure
+    if failure.is_unexplained:  # No earlier release has named it.
+        return MarkFormat.CRASH_SITES
+    return choose_mark_format(failure.signature, failure.former_signatures)
 
 
 def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:

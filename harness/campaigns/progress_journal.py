@@ -14,8 +14,9 @@ import msgspec
 
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
-from splitbrain.harness.campaigns.jobs import JobResult, format_one_message_per_violation_type
+from splitbrain.harness.campaigns.jobs import JobResult, format_failures
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.files import write_atomically
 
@@ -89,7 +90,7 @@ def _upgrade_legacy_job_result(result: JobResult) -> None:
         result.record.findings = load_stored_findings(result.record)
     for row in result.rows:
         if row.outcome == Outcome.VIOLATION and not row.signatures:
-            reasons = format_one_message_per_violation_type(load_stored_findings(row))
+            reasons = format_failures(select_failures(load_stored_findings(row)))
             row.signatures = tuple(reasons)
             row.reasons = tuple(dict.fromkeys([*reasons.values(), *row.reasons]))
 

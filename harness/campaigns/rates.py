@@ -43,12 +43,16 @@ class JudgedRun(msgspec.Struct, frozen=True, omit_defaults=True):
         pairs = zip(self.sightings, chain(self.suspects, repeat(())), strict=False)
         return next((ConditionSet(faults=faults) for sighting, faults in pairs if sighting.find_entries([entry])), None)
 
+    def without_unexplained(self) -> JudgedRun:
+        """They come after the violations, so the suspects stay in place."""
+        return replace(self, sightings=tuple(each for each in self.sightings if not each.failure.is_unexplained))
+
 
 class Sample(msgspec.Struct, frozen=True):
     target: Target
     setup: str
     seconds: int  # of one run
-    runs: list[tuple[JudgedRun, int]]  # the distinct ones that have a verdict, each with its count
+    runs: list[tuple[JudgedRun, int]]  # the distinct ones that were judged, each with its count
 
 
 class _Counts(NamedTuple):
@@ -67,6 +71,7 @@ class Rise(NamedTuple):
     entry: KnownFailure
     usual: UsualRate
     now: UsualRate
+    is_unexplained: bool  # whether it takes unexplained failures to show the rise
 
     def describe(self) -> str:
         runs = format_count(self.now.runs, "run") + (f" with {self.now.needs.describe()}" if self.now.needs else "")
@@ -84,7 +89,8 @@ def find_rises(known: Iterable[KnownFailure], samples: Sequence[Sample]) -> Iter
         for usual in entry.rates:
             for now in _measure_again(entry, samples, usual):
                 if _has_risen(usual, now):
-                    yield Rise(entry, usual, now)
+                    proven = _measure_again(entry, map(_drop_unexplained, samples), usual)
+                    yield Rise(entry, usual, now, not any(_has_risen(usual, each) for each in proven))
 
 
 def update_rates(
@@ -127,6 +133,10 @@ def _measure_again(entry: KnownFailure, samples: Iterable[Sample], usual: UsualR
         runs = [(run, count) for run, count in sample.runs if not (usual.apart_from and run.avoided)]
         if sample.setup == usual.setup and (counts := _count_runs(entry, replace(sample, runs=runs), usual.needs)).runs:
             yield counts.make_rate(usual.apart_from)
+
+
+def _drop_unexplained(sample: Sample) -> Sample:
+    return replace(sample, runs=[(run.without_unexplained(), count) for run, count in sample.runs])
 
 
 def _select_samples(entry: KnownFailure, samples: Iterable[Sample]) -> list[Sample]:

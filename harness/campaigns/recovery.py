@@ -16,7 +16,8 @@ from splitbrain.harness.campaigns.jobs import (
     Job,
     JobKey,
     JobResult,
-    is_interrupted_without_violation,
+    can_retry,
+    is_interrupted_without_failure,
     summarize_run_for_campaign,
 )
 from splitbrain.harness.campaigns.matrix import Cell
@@ -134,7 +135,7 @@ def _recover_result(folder: Path, stored: StoredRun, progress: ProgressReporter)
         record = stored.to_run_result(folder)
     else:
         record = _find_violation_in_partial_history(folder, stored, progress)
-    if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
+    if record is None or is_interrupted_without_failure(record) or can_retry(record):
         return None
     progress.print_message(f"{folder.name} was interrupted: {record.outcome}: {record.headline}")
     return record

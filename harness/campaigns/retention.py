@@ -21,7 +21,8 @@ from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, META
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.recovery import try_read_stored_run
 from splitbrain.harness.campaigns.sightings import Target
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.diagnosis.failure import name_failure
+from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
 from splitbrain.harness.util.files import lock_folder
@@ -35,7 +36,7 @@ class _DeletableRun(msgspec.Struct, frozen=True):
     folder: Path
     started: dt.datetime
     size_bytes: int
-    failure_signature: str | None  # A short label for the run's violation, or None if it had no violation.
+    failure_signature: str | None  # A short label for the run's failures, or None if it had none.
 
 
 def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
@@ -64,7 +65,7 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
 
 
 def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_bytes: float) -> list[_DeletableRun]:
-    """Chooses runs to delete so that the rest fit into `max_bytes`. Runs without a violation are chosen first.
+    """Chooses runs to delete so that the rest fit into `max_bytes`. Runs without a failure are chosen first.
 
     The last remaining run of each distinct failure is kept, even if the limit is then exceeded.
     """
@@ -117,9 +118,14 @@ def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure]) -> _Deletab
     except (OSError, ValueError):
         return None
     signature = None
-    if stored.outcome == Outcome.VIOLATION:
-        names = compute_violation_signatures(stored.findings)
-        sightings = [Target.of(stored.plan).find_sighting(name, stored.observation, stored.findings) for name in names]
+    failures = select_failures(stored.findings)
+    if failures or stored.outcome == Outcome.VIOLATION:
+        target = Target.of(stored.plan)
+        sightings = [
+            target.find_sighting(name, stored.observation, stored.findings, is_unexplained=finding.is_unexplained)
+            for name, finding in failures.items()
+        ]
+        names = [name_failure(name, is_unexplained=finding.is_unexplained) for name, finding in failures.items()]
         differences = filter(None, (sighting.describe_difference(known) for sighting in sightings))
         signature = "; ".join([stored.plan.system, *names, *differences])
     return _DeletableRun(folder, started, size_bytes, signature)

@@ -26,13 +26,13 @@ class Scheduler:
         folder_name: str,
         *,
         has_time_budget: bool,
-        has_new_failure: Callable[[int], bool],
+        has_new_violation: Callable[[int], bool],
     ) -> None:
         self._cells = cells
         self._out = out
         self._folder_name = folder_name
         self._has_time_budget = has_time_budget
-        self._has_new_failure = has_new_failure
+        self._has_new_violation = has_new_violation
         # Each of these lists has one element per campaign configuration.
         self._assigned_job_numbers: list[set[int]] = [set() for _ in cells]
         self._next_job_number = [0] * len(cells)
@@ -87,8 +87,8 @@ class Scheduler:
         cell = self._cells[index]
         while self._next_job_number[index] in self._assigned_job_numbers[index]:
             self._next_job_number[index] += 1
-        # A known failure may be unrelated to the regression's own bug, which a later run could still show.
-        if cell.regression and self._has_new_failure(index):
+        # A known or unexplained failure may be unrelated to the regression's own bug, which a later run could show.
+        if cell.regression and self._has_new_violation(index):
             return False
         has_min_runs = len(self._assigned_job_numbers[index]) * cell.seeds_per_job >= cell.min_runs
         if cell.budget_seconds and has_min_runs and self._estimate_spent_seconds(index) >= cell.budget_seconds:

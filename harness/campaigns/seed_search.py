@@ -2,9 +2,6 @@
 
 Results are processed in the order of their seeds, so the outcome does not depend on which core finishes first. If
 several seeds fail, the smallest one is reported.
-
-Some random runs test almost nothing. For example, a fault may wait for an event that never occurs, or all nodes may be
-partitioned. Such a run is inconclusive, but the search still passes if most of its runs are conclusive.
 """
 
 from __future__ import annotations
@@ -25,10 +22,12 @@ from msgspec.structs import replace
 from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, format_outcome_counts, worst_outcome
+from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding, format_outcome_counts
+from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.simulation_process_pool import create_worker_pool
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.runner.classification import Tolerance, classify_run, decide_unmarked_outcome
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, make_run_result_from_analysis
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
@@ -72,9 +71,20 @@ class SeedSearchResult(msgspec.Struct):
                 return Outcome.INFRASTRUCTURE
             if self.interrupted:
                 return Outcome.INCONCLUSIVE
-        return compute_overall_outcome(
-            [(record.outcome, is_inconclusive_from_low_activity(record)) for record in self.runs]
-        )
+        return decide_unmarked_outcome(self.runs, Tolerance.IDLE)
+
+    @property
+    def failed_run(self) -> RunResult | None:
+        return find_failed_run(self.runs)
+
+    def find_unexplained_seeds(self) -> dict[str, int]:
+        """Returns the first seed with each signature of an unexplained failure."""
+        seeds: dict[str, int] = {}
+        for record in self.runs:
+            for signature, finding in select_failures(record.findings).items():
+                if finding.is_unexplained:
+                    seeds.setdefault(signature, record.seed)
+        return seeds
 
     @property
     def simulated_seconds(self) -> float:
@@ -100,22 +110,10 @@ class SeedSearchResult(msgspec.Struct):
         return summary
 
 
-def compute_overall_outcome(seed_results: Sequence[tuple[Outcome, bool]]) -> Outcome:
-    """Returns the overall outcome of many simulated runs, which is normally the worst one.
-
-    With random faults, a few runs are bound to be inconclusive because too little happened in them. These "idle" runs
-    are ignored if more than half of all runs were conclusive. `seed_results` holds (outcome, is_idle) for each run.
-    """
-    conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seed_results)
-    if 2 * conclusive_count > len(seed_results):
-        return worst_outcome(outcome for outcome, is_idle in seed_results if not is_idle)
-    return worst_outcome(outcome for outcome, _ in seed_results)
-
-
-def is_inconclusive_from_low_activity(result: RunResult) -> bool:
-    """Returns whether a run was inconclusive only because too few operations or faults happened in it."""
-    has_only_unmet_criteria = all(finding.check == Check.PASS_CRITERION for finding in result.findings)
-    return result.outcome == Outcome.INCONCLUSIVE and has_only_unmet_criteria
+def find_failed_run(results: Iterable[RunResult]) -> RunResult | None:
+    """Returns the first run with a violation, or else the first with an unexplained failure."""
+    failed = (result for result in results if classify_run(result).has_failure)
+    return min(failed, key=lambda result: result.outcome != Outcome.VIOLATION, default=None)
 
 
 def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> RunResult:
@@ -124,7 +122,7 @@ def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> Run
     The simulator is deterministic, so the rerun should fail too, and its result is returned. If it did not fail, the
     original violation is reported anyway, together with a message about this internal error.
     """
-    if rerun.outcome == Outcome.VIOLATION:
+    if rerun.outcome == Outcome.VIOLATION or original.outcome != Outcome.VIOLATION:
         return rerun
     message = (
         f"the search found: {original.reasons[0]}; repeated, the same seed was {rerun.outcome} ({rerun.reasons[0]}):"
@@ -145,7 +143,9 @@ def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
     scenario = generate_scenario(plan)
     simulation = simulate(scenario, coverage=coverage)
     result = make_run_result_from_analysis(scenario, simulation.log, simulation.analysis, format_run_command(plan))
-    result.reasons, result.findings = result.reasons[:MAX_REASONS_PER_RUN], result.findings[:MAX_REASONS_PER_RUN]
+    unexplained = [finding for finding in result.findings[MAX_REASONS_PER_RUN:] if finding.is_unexplained]
+    result.findings = [*result.findings[:MAX_REASONS_PER_RUN], *unexplained]
+    result.reasons = result.reasons[:MAX_REASONS_PER_RUN]
     result.wall_seconds = round(time.perf_counter() - started, 4)
     return result
 

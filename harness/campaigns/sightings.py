@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import StrEnum
 from pathlib import Path
 
@@ -69,21 +69,27 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
             prefix, name = parse_signature(migrate_legacy_failure_signature(entry.signature))
             is_relevant = prefix == self.prefix and not entry.planted and self.is_within(entry)
             if is_relevant and entry.status == TriageStatus.KNOWN:
-                failures.append(Failure(name, entry.conditions))
+                failures.append(Failure(name, entry.conditions, is_unexplained=entry.unexplained))
         return tuple(failures)
 
     def make_sighting(
-        self, signature: str, conditions: ConditionSet | None, former: Iterable[str] = ()
+        self,
+        signature: str,
+        conditions: ConditionSet | None,
+        former: Iterable[str] = (),
+        *,
+        is_unexplained: bool = False,
     ) -> TargetSighting:
         seen = conditions or ConditionSet()
         seen = replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
-        failure = Failure(self.prefix + signature, seen, tuple(dict.fromkeys(self.prefix + name for name in former)))
+        former_signatures = tuple(dict.fromkeys(self.prefix + name for name in former))
+        failure = Failure(self.prefix + signature, seen, former_signatures, is_unexplained)
         return TargetSighting(self, failure, is_observed=conditions is not None)
 
     def find_sighting(
-        self, signature: str, observation: Observation | None, findings: Iterable[Finding]
+        self, signature: str, observation: Observation | None, findings: Iterable[Finding], *, is_unexplained: bool
     ) -> TargetSighting:
-        """Returns the sighting of a violation that the observed run had."""
+        """Returns the sighting of a failure that the observed run had."""
         conditions = None
         if observation:
             own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
@@ -92,7 +98,7 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         earlier = next(map(compute_earlier_finding_signature, own_findings), None)
         former = (name for each in own_findings for name in each.former_signatures)
         last_words = dict.fromkeys(words for each in own_findings for words in each.last_words)
-        sighting = self.make_sighting(signature, conditions, former)
+        sighting = self.make_sighting(signature, conditions, former, is_unexplained=is_unexplained)
         return replace(sighting, earlier_name=earlier or "", last_words=tuple(last_words))
 
 
@@ -106,7 +112,7 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
     def find_marked_failure(self, known: Sequence[KnownFailure]) -> Failure:
         """Returns the failure, under its earlier name if only that is marked."""
         if self.earlier_name and not find_deciding_entries(known, self.failure, self.target.name):
-            earlier = Failure(self.target.prefix + self.earlier_name, self.failure.conditions)
+            earlier = replace(self.failure, signature=self.target.prefix + self.earlier_name, former_signatures=())
             if any(earlier.signature in entry.signatures for entry in known if entry.format != MarkFormat.CRASH_SITES):
                 return earlier
         return self.failure
@@ -133,6 +139,9 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
             return None
         for entry in find_deciding_entries(known, self.failure, self.target.name):
             return f"known only with nodes = {list(entry.nodes)}; this run had {self.target.nodes}"
+        unproven = replace(self.failure, is_unexplained=True)
+        if not differences and find_deciding_entries(known, unproven, self.target.name):
+            return "known only as unexplained; this run proves a violation"
         if not differences:
             return None
         unmet = min(differences, key=lambda conditions: len(list(conditions)))
@@ -149,6 +158,12 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
 def judge_sightings(known: Sequence[KnownFailure], sightings: Iterable[TargetSighting]) -> GroupStatus:
     statuses = {sighting.judge(known) for sighting in sightings}
     return next((status for status in GroupStatus if status in statuses), GroupStatus.NEW)
+
+
+def are_unexplained(known: Sequence[KnownFailure], sightings: Collection[TargetSighting]) -> bool:
+    """Goes by those that fail the night, if any do. A known violation does not make them one."""
+    failing = [sighting for sighting in sightings if sighting.judge(known) != GroupStatus.KNOWN]
+    return bool(sightings) and all(sighting.failure.is_unexplained for sighting in failing or sightings)
 
 
 def omit_secret_settings(settings: Iterable[str]) -> tuple[str, ...]:

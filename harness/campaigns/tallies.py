@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.rates import JudgedRun
-from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, judge_sightings
+from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import find_group_signature
@@ -33,6 +33,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
@@ -63,11 +64,12 @@ class FailureExample(msgspec.Struct, frozen=True):
     story: tuple[str, ...] = ()
     is_primary: bool = True  # whether the run's report and its experiment are about this failure
     is_from_experiment: bool = False
+    is_unexplained: bool = False
 
     @property
-    def rank(self) -> tuple[bool, bool, bool, int]:
+    def rank(self) -> tuple[bool, bool, bool, bool, int]:
         """The example with the lowest rank is the best one."""
-        return not self.run, self.is_from_experiment, not self.is_primary, self.operation_count
+        return self.is_unexplained, not self.run, self.is_from_experiment, not self.is_primary, self.operation_count
 
 
 class FailureBucket(msgspec.Struct):
@@ -84,6 +86,7 @@ class FailureBucket(msgspec.Struct):
     is_from_experiment: bool = False  # whether only an experiment has met it, and none of the campaign's own runs
     examples: dict[TargetSighting, FailureExample] = {}
     status: GroupStatus = GroupStatus.NEW
+    is_unexplained: bool = False
 
     @property
     def runs(self) -> int:
@@ -95,6 +98,7 @@ class FailureBucket(msgspec.Struct):
 
     def apply_marks(self, known: Sequence[KnownFailure]) -> None:
         self.status = judge_sightings(known, self.examples)
+        self.is_unexplained = are_unexplained(known, self.examples)
         worst = [example for sighting, example in self.examples.items() if sighting.judge(known) == self.status]
         if not self.example.scenario:  # A shrunk example stays.
             self.example = min(worst, key=lambda example: example.rank)
@@ -162,13 +166,14 @@ class FailureGroup(msgspec.Struct):
     def best_bucket(self) -> FailureBucket:
         """Chooses the example run to show for this group of failures, and returns the `FailureBucket` holding it.
 
-        It has the group's status. A run with a results folder is preferred. Ties go to a run that shows the group's
-        most frequent signature, and then to the run with the fewest operations.
+        It has the group's status. A violation is preferred, and then a run with a results folder. Ties go to a run that
+        shows the group's most frequent signature, and then to the run with the fewest operations.
         """
         usual_signature = self.signatures[0]
         return min(
             (bucket for bucket in self.buckets if bucket.status == self.status),
             key=lambda bucket: (
+                bucket.is_unexplained,
                 not bucket.example.run,
                 bucket.signature != usual_signature,
                 bucket.example.rank,
@@ -180,14 +185,14 @@ class CellTally(msgspec.Struct):
     """The totals over all runs of one campaign configuration."""
 
     outcomes: Counter[str] = msgspec.field(default_factory=Counter)
-    idle_runs: int = 0  # The number of runs that were inconclusive only because too few operations or faults happened.
+    classes: RunCounts = msgspec.field(default_factory=Counter)
     ok_operations: int = 0
     wall_seconds: float = 0.0
     simulated_seconds: float = 0.0
     # The number of failing runs for each failure signature.
-    violations: Counter[str] = msgspec.field(default_factory=Counter)
+    failures: Counter[str] = msgspec.field(default_factory=Counter)
     retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
-    # The number of runs without a verdict (inconclusive, or an infrastructure error), by error message.
+    # The number of runs with neither a verdict nor a failure, by error message.
     no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
     judged_runs: Counter[JudgedRun] = msgspec.field(default_factory=Counter)
 
@@ -252,21 +257,21 @@ class CampaignResults:
         tally.wall_seconds += result.record.wall_seconds
         for row in result.rows:
             tally.outcomes[row.outcome] += 1
-            tally.idle_runs += row.is_idle
+            tally.classes[row.classification] += 1
             tally.ok_operations += row.operations[0]
             tally.simulated_seconds += row.simulated_seconds
             for signature, reason in row.reasons_by_signature.items():
                 self._add_failure(result, row, signature, reason)
             for signature, reason in row.symptoms.items():
                 self._add_symptom(result, row, signature, reason)
-            if row.outcome in {Outcome.VIOLATION, Outcome.PASS}:
+            if row.classification.is_judged:
                 tally.judged_runs[self._make_judged_run(result, row)] += 1
                 continue
             if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
                 tally.no_result_reasons[row.reasons[0]] += 1
 
     def _make_judged_run(self, result: JobResult, row: SeedResult) -> JudgedRun:
-        sightings = tuple(self._find_sighting(result, signature) for signature in row.signatures)
+        sightings = tuple(self._find_sighting(result, row, signature) for signature in row.signatures)
         seen = result.record.observation
         if seen is None:
             return JudgedRun(sightings=sightings)
@@ -279,14 +284,14 @@ class CampaignResults:
 
         A run with several different failures is counted once for each of them.
         """
-        sighting = self._find_sighting(result, plain_signature)
+        sighting = self._find_sighting(result, row, plain_signature)
         bucket = self._count_sighting(sighting, self._make_example(result, row, plain_signature, reason), row.seed)
         # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
         # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {bucket.signature: 1}))
 
     def _add_symptom(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
-        sighting = self._find_sighting(result, plain_signature)
+        sighting = self._find_sighting(result, row, plain_signature)
         key = result.cell, sighting
         if key not in self.symptoms:
             example = self._make_example(result, row, plain_signature, reason)
@@ -296,15 +301,17 @@ class CampaignResults:
             self.symptoms[key] = FailureBucket(sighting.failure.signature, result.cell, example)
         self.symptoms[key].run_ids.add(row.seed)
 
-    def _find_sighting(self, result: JobResult, plain_signature: str) -> TargetSighting:
+    def _find_sighting(self, result: JobResult, row: SeedResult, plain_signature: str) -> TargetSighting:
         findings = (*result.record.findings, *result.record.symptoms)
-        return self.targets[result.cell].find_sighting(plain_signature, result.record.observation, findings)
+        return self.targets[result.cell].find_sighting(
+            plain_signature, result.record.observation, findings, is_unexplained=plain_signature in row.unexplained
+        )
 
     def _count_sighting(self, sighting: TargetSighting, example: FailureExample, *run_ids: RunId) -> FailureBucket:
         signature = sighting.failure.signature
         bucket = self.buckets.setdefault((example.cell, signature), FailureBucket(signature, example.cell, example))
         bucket.run_ids.update(run_ids)
-        self.tallies[example.cell].violations[signature] = bucket.runs
+        self.tallies[example.cell].failures[signature] = bucket.runs
         bucket.add_sighting(sighting, example)
         return bucket
 
@@ -317,10 +324,15 @@ class CampaignResults:
         for bucket in self.buckets.values():
             bucket.apply_marks(known)
 
-    def has_new_failure(self, cell_index: int) -> bool:
-        """Whether a cell has a failure that the marks, as last applied, do not cover."""
-        signatures = self.tallies[cell_index].violations
-        return any(self.buckets[cell_index, signature].status != GroupStatus.KNOWN for signature in signatures)
+    def judge_failures(self, cell_index: int) -> list[Outcome]:
+        """Returns the outcomes of a cell's failures that the marks, as last applied, do not cover."""
+        buckets = (self.buckets[cell_index, signature] for signature in self.tallies[cell_index].failures)
+        return [
+            judge_failure(is_unexplained=each.is_unexplained) for each in buckets if each.status != GroupStatus.KNOWN
+        ]
+
+    def has_new_violation(self, cell_index: int) -> bool:
+        return Outcome.VIOLATION in self.judge_failures(cell_index)
 
     def _make_example(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> FailureExample:
         run_folder = command = ""
@@ -338,6 +350,7 @@ class CampaignResults:
             command,
             run_folder,
             is_primary=plain_signature in row.signatures[:1],
+            is_unexplained=plain_signature in row.unexplained,
         )
 
     def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
@@ -386,7 +399,7 @@ class CampaignResults:
         for records in (self.records, self.records_by_cell[rerun.cell]):
             for index, record in enumerate(records):
                 is_same_run = record.seed == rerun.number and record.build == rerun.record.build and not record.run
-                if is_same_run and record.outcome == Outcome.VIOLATION == rerun.record.outcome:
+                if is_same_run and record.outcome == rerun.record.outcome and classify_run(record).has_failure:
                     records[index] = rerun.record
         for bucket in self.buckets.values():
             for sighting, example in bucket.examples.items():

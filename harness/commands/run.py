@@ -69,6 +69,7 @@ from splitbrain.harness.commands.terminal_output import (
     ResultsOption,
     make_stdout_console,
     print_json,
+    print_lines_with_label,
     print_plain,
     print_verdict,
     split_comma_option,
@@ -88,12 +89,13 @@ from splitbrain.harness.config.plan import (
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
-from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
+from splitbrain.harness.runner.classification import decide_unmarked_outcome
 from splitbrain.harness.runner.revision_simulator import (
     is_build_from_other_git_revision,
     run_cli_on_git_revision,
@@ -286,14 +288,14 @@ def _run_series_and_exit(series: SeedSeries, *, json: bool) -> NoReturn:
             raise
         make_progress_reporter().print_message(f"the search has ended early: {str(error) or 'interrupted'}")
     records = series.runs.results
-    outcome = worst_outcome(record.outcome for record in records)
+    outcome = decide_unmarked_outcome(records)
     if json:
         print_json({"outcome": outcome, "runs": records, "groups": summarize_groups(records)})
     else:
         print_results_of_runs(records, has_printed_passes=with_passes)
     if outcome == Outcome.VIOLATION and series.has_budget and not (series.keep_going or json):
         print_plain("To look for further bugs after a violation, add --keep-going.")
-    raise typer.Exit(exit_status_for_runs(records))
+    raise typer.Exit(EXIT_STATUS[outcome])
 
 
 def _search_seeds_and_exit(
@@ -304,16 +306,17 @@ def _search_seeds_and_exit(
         raise typer.Exit(run_cli_on_git_revision(plan.build, sys.argv[1:]))
     require_writable_results_dir(Path(plan.out))
     search = search_for_failing_seed(plan, seeds, budget_seconds, make_progress_reporter())
-    violation = search.violation
-    runs = [record for record in search.runs if record is not violation]
-    if violation is not None:
-        runs.append(_rerun_failing_seed(plan, violation))
+    failed, unexplained = search.failed_run, search.find_unexplained_seeds()
+    runs = [record for record in search.runs if record is not failed]
+    if failed is not None:
+        runs.append(_rerun_failing_seed(plan, failed))
     if json:
         print_json(
             {
                 "outcome": search.outcome,
                 "runs": runs,
                 "seeds": len(runs),
+                "unexplained": unexplained,
                 "simulated_seconds": search.simulated_seconds,
                 "wall_seconds": search.wall_seconds,
                 "interrupted": search.interrupted,
@@ -323,19 +326,19 @@ def _search_seeds_and_exit(
         )
     else:
         print_verdict(search.outcome, search.summary)
-        if violation is not None:
+        print_lines_with_label("unexplained", *(f"{name}, first in seed {seed}" for name, seed in unexplained.items()))
+        if failed is not None:
             print_run_result(runs[-1])
         print_simulator_coverage(search.coverage, list_probes=list_probes)
     raise typer.Exit(EXIT_STATUS[search.outcome])
 
 
-def _rerun_failing_seed(plan: Plan, violation: RunResult) -> RunResult:
-    """Reruns a failing seed to save its results. The violation is reported even if they cannot be saved."""
+def _rerun_failing_seed(plan: Plan, failed: RunResult) -> RunResult:
+    """Reruns a failing seed to save its results. The failure is reported even if they cannot be saved."""
     progress = make_progress_reporter()
     try:
-        return keep_violation_if_rerun_passed(
-            violation, run_plan(replace(plan, seed=violation.seed), progress, sys.argv[1:])
-        )
+        rerun = run_plan(replace(plan, seed=failed.seed), progress, sys.argv[1:])
     except ResultsWriteError as error:
-        progress.print_message(f"seed {violation.seed} fails, but its run could not be saved: {error}")
-        return violation
+        progress.print_message(f"seed {failed.seed} fails, but its run could not be saved: {error}")
+        return failed
+    return keep_violation_if_rerun_passed(failed, rerun)

@@ -1,4 +1,4 @@
-"""Groups the violations of a search on real nodes, one group for each failure."""
+"""Groups the failures of a search on real nodes, one group for each failure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,18 @@ from msgspec.structs import replace
 
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.evidence import LearnedFailure, learn_failures
-from splitbrain.harness.diagnosis.failure import Failure, find_group_signature
+from splitbrain.harness.diagnosis.failure import find_group_signature, name_failure
 from splitbrain.harness.diagnosis.findings import sort_root_causes_first
-from splitbrain.harness.diagnosis.observation import Observation, Sighting
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.diagnosis.signatures import (
+    compute_finding_signature,
+    compute_violation_signatures,
+    select_failures,
+)
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation, describe_need, read_experiment
 from splitbrain.harness.reports.text.findings import describe_failure_signature
+from splitbrain.harness.runner.classification import list_sightings
 from splitbrain.harness.runner.run_result import RunResult
 
 
@@ -32,10 +37,11 @@ class RunGroup(msgspec.Struct, frozen=True):
     came_without: ConditionSet = ConditionSet()  # what earlier groups with this signature need
     leads: list[str] = []  # one line for each condition that may be needed
     is_primary: bool = True  # whether the report of `run` is about this failure
+    is_unexplained: bool = False  # whether none of its runs proves a violation
 
     @property
     def title(self) -> str:
-        title = describe_failure_signature(self.signature)
+        title = name_failure(describe_failure_signature(self.signature), is_unexplained=self.is_unexplained)
         return f"{title}, this time without {self.came_without.describe()}" if self.came_without else title
 
 
@@ -44,7 +50,8 @@ def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
     observations: list[Observation] = []
     others: list[OtherViolation] = []
     for number, result in enumerate(results, 1):
-        observations.append(replace(result.observation or _observe_signatures(result), run=str(number)))
+        observation = result.observation or Observation("", ConditionSet(), is_complete=False)
+        observations.append(replace(observation, run=str(number), sightings=tuple(list_sightings(result))))
         if result.outcome == Outcome.VIOLATION and (experiment := read_experiment(Path(result.run))):
             observations += experiment.observations
             others += experiment.other_violations
@@ -63,12 +70,6 @@ def summarize_groups(results: Sequence[RunResult]) -> list[RunGroup]:
 def is_mainly_about(result: RunResult, signature: str) -> bool:
     """A run's report and its experiment are about its primary violation."""
     return signature in compute_violation_signatures(result.findings)[:1]
-
-
-def _observe_signatures(result: RunResult) -> Observation:
-    """Stands in for a run whose conditions could not be read."""
-    sightings = tuple(Sighting(Failure(signature)) for signature in compute_violation_signatures(result.findings))
-    return Observation("", ConditionSet(), sightings, is_complete=False)
 
 
 def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGroup | None:
@@ -90,5 +91,6 @@ def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGro
         [describe_need(support) for support in learned.evidence.needed],
         learned.came_without,
         [f"may need {lead.condition.describe()}: {lead.counts} (not yet confirmed)" for lead in leads],
-        is_primary=learned.signature not in compute_violation_signatures(example.findings)[1:],
+        is_primary=learned.signature not in list(select_failures(example.findings))[1:],
+        is_unexplained=all(learned.sightings[str(number)].is_unexplained for number in own),
     )

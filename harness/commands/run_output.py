@@ -23,7 +23,6 @@ from splitbrain.harness.diagnosis.findings import (
     EXIT_STATUS,
     Finding,
     sort_root_causes_first,
-    worst_outcome,
 )
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
@@ -33,6 +32,7 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.statements import format_statements_for_terminal
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
+from splitbrain.harness.runner.classification import decide_unmarked_outcome
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
@@ -45,14 +45,7 @@ MAX_PICTURE_WIDTH = 120
 
 
 def exit_status_for_runs(records: Sequence[RunResult]) -> int:
-    """Returns the exit status for the worst outcome among the runs.
-
-    If the user pressed Ctrl-C, the status is "inconclusive" unless a run has found a violation.
-    """
-    outcome = worst_outcome(record.outcome for record in records)
-    if outcome != Outcome.VIOLATION and any(record.is_interrupted for record in records):
-        outcome = Outcome.INCONCLUSIVE
-    return EXIT_STATUS[outcome]
+    return EXIT_STATUS[decide_unmarked_outcome(records)]
 
 
 def print_run_result(

@@ -8,7 +8,7 @@ from pathlib import Path
 from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.run_output import print_limits_of_passes, print_run_result
 from splitbrain.harness.commands.terminal_output import print_lines_with_label, print_plain, print_verdict
-from splitbrain.harness.diagnosis.findings import format_outcome_counts, worst_outcome
+from splitbrain.harness.diagnosis.findings import format_outcome_counts
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.grid import build_fault_coverage_grid
 from splitbrain.harness.reports.coverage.summary import (
@@ -17,6 +17,7 @@ from splitbrain.harness.reports.coverage.summary import (
     summarize_faults_tried_so_far,
 )
 from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.classification import classify_run, decide_unmarked_outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import format_count, join_with_and
 
@@ -24,11 +25,11 @@ MAX_LISTED_RUNS = 8
 
 
 def print_latest_run(results: Sequence[RunResult], *, with_passes: bool) -> None:
-    """Explains the run that has just ended. A run that only repeats earlier violations gets one line."""
+    """Explains the run that has just ended. A run that only repeats earlier failures gets one line."""
     number, result = len(results), results[-1]
     if result.outcome == Outcome.PASS and not with_passes:
         return
-    groups = summarize_groups(results) if result.outcome == Outcome.VIOLATION else []
+    groups = summarize_groups(results) if classify_run(result).has_failure else []
     own_groups = [group for group in groups if number in group.runs]
     earlier_titles = {group.title for group in summarize_groups(results[:-1]) if group.runs} if groups else set()
     new_titles = [group.title for group in own_groups if group.title not in earlier_titles]
@@ -50,7 +51,8 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
     """Prints what the runs have covered, their overall outcome, and their groups of failures with the worst first."""
     outcomes = [result.outcome for result in results]
     last = results[-1]
-    if last.outcome == Outcome.PASS and Outcome.VIOLATION not in outcomes and not has_printed_passes:
+    has_failure = any(classify_run(result).has_failure for result in results)
+    if last.outcome == Outcome.PASS and not has_failure and not has_printed_passes:
         _explain_run(len(results), last)
     # Simultaneous runs do not end in the order in which they add to the search history.
     fullest = max(reversed(results), key=lambda result: result.coverage.so_far.runs if result.coverage else 0)
@@ -72,7 +74,7 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
         page = Path(group.run, "report.html")
         details.append(f"    {relative_to_cwd(page if page.is_file() else page.parent)}")
     headline = f"{format_count(len(results), 'run')}: {format_outcome_counts(outcomes)}"
-    print_verdict(worst_outcome(outcomes), headline, details)
+    print_verdict(decide_unmarked_outcome(results), headline, details)
     print_limits_of_passes(results)
 
 

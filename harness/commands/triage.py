@@ -254,6 +254,8 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
                 yield f"{subject} can now be narrowed to runs with {narrowed.conditions.describe()}: mark it again"
             continue
         yield f"{subject} covers {f'runs with {entry.conditions.describe()}' if entry.conditions else 'all runs'}"
+        if entry.unexplained:
+            yield "  as long as the failure is unexplained: a run that proves a violation makes it new"
         if entry.nodes:
             yield f"  on clusters with nodes = {list(entry.nodes)}"
         for rate in entry.rates:

@@ -23,7 +23,7 @@ import msgspec
 from splitbrain.checker.ordered.anomalies import REVISION_WENT_BACK
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure, needs_conditions
-from splitbrain.harness.diagnosis.observation import Observation, collect_signatures
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.util.text import format_count
 
@@ -107,6 +107,7 @@ class _Run(NamedTuple):
     has_failed: bool
     experiment: str
     details: frozenset[str] = frozenset()  # of the failure's signatures
+    is_unexplained: bool = False
 
 
 def learn_conditions(signatures: Collection[str], observations: Iterable[Observation]) -> Evidence:
@@ -129,14 +130,17 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
     for name, signatures in groups.items():
         runs = list(_select_runs_with_verdict(signatures, observations))
         # A signature may cover that of another group. Such runs are evidence, but are listed only there.
-        listed = {each.run for each in observations if not collect_signatures([each]).isdisjoint(signatures)}
+        listed = {each.run for each in observations for own in each.sightings if own.failure.signature in signatures}
+        unexplained = {run.name for run in runs if run.is_unexplained}
         came_without: frozenset[Condition] = frozenset()
         while any(run.has_failed for run in runs):
             needed = _find_contradicted_conditions(runs) if needs_conditions(name) else frozenset()
             own = [run for run in runs if not run.has_failed or needed <= run.present]
             failed = {run.name: run.present for run in own if run.has_failed}
             sightings = {
-                run: Failure(name, ConditionSet.of(failed[run]), seen[name]) for run in failed if run in listed
+                run: Failure(name, ConditionSet.of(failed[run]), seen[name], run in unexplained)
+                for run in failed
+                if run in listed
             }
             alternatives = (*_list_setting_alternatives(own), *_list_fault_alternatives(own))
             yield LearnedFailure(name, sightings, _learn(own), ConditionSet.of(came_without), alternatives)
@@ -227,6 +231,7 @@ def _select_runs_with_verdict(signatures: Collection[str], observations: Iterabl
                 has_failed=True,
                 experiment=observation.experiment,
                 details=details,
+                is_unexplained=all(sighting.failure.is_unexplained for sighting in own),
             )
         elif observation.is_complete and all(match is Match.DIFFERENT for _, match in matches):
             conditions = observation.conditions.expand()

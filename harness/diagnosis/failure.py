@@ -63,6 +63,11 @@ def identify(finding: Finding) -> Failure:
     )
 
 
+def name_failure(name: str, *, is_unexplained: bool) -> str:
+    """Takes a signature or its description. Wherever an unexplained failure is listed, it is called so."""
+    return f"{name} (unexplained)" if is_unexplained else name
+
+
 def identify_primary(findings: Sequence[Finding]) -> Failure | None:
     """Returns the failure that a run is named after."""
     violation = find_primary_violation(findings)

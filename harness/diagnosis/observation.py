@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
 
 
 class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The first violation of a run with one signature."""
+    """The first failure of a run with one signature."""
 
     failure: Failure  # with every condition that the run had until then, so its causes are among them
     suspects: ConditionSet = ConditionSet()  # those that were close to it: a guess at what to vary first
@@ -29,6 +30,11 @@ class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     experiment: str = ""
     avoided: ConditionSet = ConditionSet()  # by the search, on purpose
 
+    def without_unexplained(self) -> Observation:
+        return replace(self, sightings=tuple(each for each in self.sightings if not each.failure.is_unexplained))
+
 
 def collect_signatures(observations: Iterable[Observation | None]) -> set[str]:
-    return {sighting.failure.signature for each in observations if each for sighting in each.sightings}
+    """Returns those of violations. An unexplained failure does not become one by occurring again."""
+    proven = (each.without_unexplained() for each in observations if each)
+    return {sighting.failure.signature for each in proven for sighting in each.sightings}

@@ -100,6 +100,25 @@ def compute_violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]
     return tuple(dict.fromkeys(map(compute_finding_signature, violations)))
 
 
+def select_failures(findings: Sequence[Finding]) -> dict[str, Finding]:
+    """Returns the first finding for each signature of a run's violations, and then of its unexplained failures."""
+    violations = {compute_finding_signature(each): each for each in reversed(findings) if each.is_store_failure}
+    failures = {signature: violations[signature] for signature in compute_violation_signatures(findings)}
+    for finding in findings:
+        if finding.is_unexplained:
+            failures.setdefault(compute_finding_signature(finding), finding)
+    return failures
+
+
+def select_symptoms(findings: Sequence[Finding], symptoms: Sequence[Finding]) -> dict[str, Finding]:
+    """Does the same for the signatures that a run has only because of those failures."""
+    failures, selected = select_failures(findings), dict[str, Finding]()
+    for finding in sorted((*findings, *symptoms), key=lambda each: each.is_unexplained):
+        if finding.is_failure and (signature := compute_finding_signature(finding)) not in failures:
+            selected.setdefault(signature, finding)
+    return selected
+
+
 def compute_finding_signature(finding: Finding) -> str:
     """Returns the signature of a single finding, such as `stale-read/follower`."""
     if finding.check in {Check.INVARIANT, Check.HISTORY}:

@@ -154,7 +154,7 @@ class _Subject(NamedTuple):
         """Returns those of all runs but this experiment's own."""
         stored = history_file.load_tried_fault_counts(self.plan).observations
         by_run = {each.run: each for each in (*stored, *self.other_runs, self.observation)}
-        return [each for each in by_run.values() if each.experiment != self.observation.run]
+        return [each.without_unexplained() for each in by_run.values() if each.experiment != self.observation.run]
 
     def create_planner(self, other_values: Mapping[str, Sequence[str]], earlier: Experiment | None) -> TrialPlanner:
         planner = TrialPlanner(self.signature, self.setups, self.load_observations(), other_values)
@@ -272,6 +272,7 @@ class _Experimenter:
         if result.is_interrupted and result.outcome != Outcome.VIOLATION:
             return result
         observation = result.observation or Observation(Path(result.run).name, ConditionSet(), is_complete=False)
+        observation = observation.without_unexplained()  # It neither repeats a violation nor shows its absence.
         self._planner.add_run(setup, replace(observation, experiment=self._subject.observation.run))
         if self._has_other_failure(observation):
             self._stops_at_violation = False

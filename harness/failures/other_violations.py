@@ -31,7 +31,8 @@ def keep_other_violations(
     others: dict[str, OtherViolation] = {}
     for finding in result.findings:
         signature = compute_finding_signature(finding)
-        if signature in new_signatures and not any(_adds_nothing(earlier, finding) for earlier in failed_run.findings):
+        is_new = finding.is_store_failure and signature in new_signatures
+        if is_new and not any(_adds_nothing(earlier, finding) for earlier in failed_run.findings):
             reason, is_primary = format_finding_as_line(finding), signature == signatures[0]
             other = OtherViolation(signature, reason, str(folder), finding, is_primary, conditions.get(signature))
             others.setdefault(signature, other)

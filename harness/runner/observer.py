@@ -1,4 +1,4 @@
-"""Reads from a finished run on real nodes under which conditions its violations came, and which fault is suspect."""
+"""Reads from a finished run on real nodes under which conditions its failures came, and which fault is suspect."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, select_failures, select_symptoms
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS, FaultStep
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import RunLog
@@ -62,22 +62,25 @@ class _Observer:
 
     @cached_property
     def _run(self) -> RunFiles:
-        """Only a violation needs the recordings."""
+        """Only a failure needs the recordings."""
         return join_analysis(self._folder, self._metadata, self._log, self._analysis)
 
     def observe(self) -> Observation:
         log, analysis = self._log, self._analysis
-        reported = compute_violation_signatures(analysis.findings)
-        findings: dict[str, list[Finding]] = {}
-        for finding in (*self._violations, *analysis.symptoms):
-            signature = compute_finding_signature(finding)
-            # An earlier effect of another bug would refute the conditions of this one.
-            if signature not in reported or finding.explained_by in {"", signature}:
-                findings.setdefault(signature, []).append(finding)
+        reported = select_failures(analysis.findings)
         sightings = []
-        for signature, own_findings in findings.items():
+        for signature, example in (reported | select_symptoms(analysis.findings, analysis.symptoms)).items():
+            own_findings = [
+                finding
+                for finding in (*analysis.findings, *analysis.symptoms)
+                if finding.is_failure
+                and finding.is_unexplained == example.is_unexplained
+                and compute_finding_signature(finding) == signature
+                # An earlier effect of another bug would refute the conditions of this one.
+                and (signature not in reported or finding.explained_by in {"", signature})
+            ]
             first = min(own_findings, key=get_time_ns)
-            failure = Failure(signature, self._select_conditions(first), first.former_signatures)
+            failure = Failure(signature, self._select_conditions(first), first.former_signatures, first.is_unexplained)
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
         has_ended_early = (

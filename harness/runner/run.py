@@ -126,7 +126,7 @@ def run_plan(
         progress.print_message(warning)
     signatures = collect_signatures(result.observation for result in earlier_results)
     is_hurried = rules.DIVERGED in signatures  # The series fails, whatever this run's violation is called.
-    signatures.update(expected, (failure.signature for failure in known))
+    signatures.update(expected, (failure.signature for failure in known if not failure.is_unexplained))
     return run_scenario(
         scenario,
         progress,

@@ -16,6 +16,7 @@ import msgspec
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_paired_ratio
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
 from splitbrain.harness.campaigns.compare.violations import BuildFailures, FailureCount
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
@@ -103,7 +104,12 @@ class BuildRuns:
         self.broken_guarantees = sorted(
             {_name_guarantee(each) for record in violations for each in record.findings if each.is_store_failure}
         )
-        self.failures = BuildFailures([run.record for run in runs], [run.known_signatures for run in runs])
+        records, known_by_run = [run.record for run in runs], [run.known_signatures for run in runs]
+        self.violations = BuildFailures(records, known_by_run)
+        self.has_unexplained = any(each.is_unexplained for run in records for each in (*run.findings, *run.symptoms))
+        self.failures = self.violations
+        if self.has_unexplained:
+            self.failures = BuildFailures(records, known_by_run, with_unexplained=True)
         self.violation_count = len(violations)
         self.conclusive_count = sum(map(is_run_conclusive, runs))
         self.unavailable_count = sum(map(_was_mostly_unavailable, runs))
@@ -127,8 +133,8 @@ def _name_guarantee(finding: Finding) -> str:
     return "not as promised"
 
 
-NewSignatureFinder = Callable[[RunResult], Sequence[str]]
-"""A function that returns the labels (signatures) of a run's failures, except those that are marked as known."""
+NewFailureFinder = Callable[[RunResult], Sequence[Failure]]
+"""A function that returns a run's failures, except those that are marked as known."""
 
 
 class PairedRuns(msgspec.Struct, frozen=True):
@@ -139,7 +145,7 @@ class PairedRuns(msgspec.Struct, frozen=True):
     runs: Sequence[tuple[str, RunMetrics]]  # Pairs of ("a" or "b", run). The letter says which build was run.
     # An optional function that returns those failures of a run that the user has not marked as known. If the tested
     # build has such a failure, it fails the comparison, even if the baseline build has the same failure.
-    find_new_signatures: NewSignatureFinder | None = None
+    find_new_failures: NewFailureFinder | None = None
     tests_suspicions: bool = False  # whether further runs are made while a failure of B may be chance
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:

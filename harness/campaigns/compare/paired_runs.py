@@ -32,7 +32,7 @@ from splitbrain.harness.adapters.catalog import (
 from splitbrain.harness.campaigns.compare.comparison_result import (
     METRIC_KEYS,
     Comparison,
-    NewSignatureFinder,
+    NewFailureFinder,
     PairedRuns,
     is_comparison_decided,
     render_comparison_markdown,
@@ -40,7 +40,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
 )
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
-from splitbrain.harness.campaigns.compare.violations import Excess, list_failures
+from splitbrain.harness.campaigns.compare.violations import Excess
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult, PlanRunner, run_job, run_test_for_build_comparison
 from splitbrain.harness.campaigns.known_failures import KnownFailure
@@ -58,6 +58,7 @@ from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.classification import list_sightings
 from splitbrain.harness.runner.revision_simulator import (
     is_build_from_other_git_revision,
     require_compatible_revision,
@@ -156,7 +157,7 @@ def compare_builds(
     spec: ComparisonSpec,
     progress: ProgressReporter,
     runner: PlanRunner | None = None,
-    find_new_signatures: NewSignatureFinder | None = None,
+    find_new_failures: NewFailureFinder | None = None,
 ) -> Comparison:
     """Runs the plan on both builds, seed by seed, and writes compare.html, compare.md and compare.json.
 
@@ -168,7 +169,7 @@ def compare_builds(
     plan = validate_builds_and_make_run_plan(spec, progress)
     plan = replace(plan, name=f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}")
     runs: list[tuple[str, RunMetrics]] = []
-    pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures, tests_suspicions=bool(spec.spare_seeds))
+    pairs = PairedRuns(spec.a, spec.b, runs, find_new_failures, tests_suspicions=bool(spec.spare_seeds))
     for seed in choose_seeds(spec, pairs, progress):
         pair_plan = replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs))
         records = _run_both_builds(pair_plan, spec, pairs, runner)
@@ -209,19 +210,24 @@ def choose_seeds(spec: ComparisonSpec, pairs: PairedRuns, progress: ProgressRepo
 
 
 def _find_suspicions_by_seed(pairs: PairedRuns) -> dict[int, str]:
-    if pairs.find_new_signatures:
+    if pairs.find_new_failures:
         return {}  # In a campaign, the marks decide whether a failure is new.
     a, b = pairs.split_by_build()
+    excess = Excess(b.violations, a.violations, tests_suspicions=pairs.tests_suspicions)
+    if (suspicions := excess.find_suspicions_by_seed()) or excess.is_blamed or not b.has_unexplained:
+        return suspicions
     return Excess(b.failures, a.failures, tests_suspicions=pairs.tests_suspicions).find_suspicions_by_seed()
 
 
 def _find_known_signatures(record: RunResult, plan: Plan, known: Sequence[KnownFailure]) -> frozenset[str]:
-    findings = (*record.findings, *record.symptoms)
-    return frozenset(
-        each.signature
-        for each in list_failures(record)
-        if Target.of(plan).find_sighting(each.signature, record.observation, findings).judge(known) == GroupStatus.KNOWN
-    )
+    target, findings = Target.of(plan), (*record.findings, *record.symptoms)
+    sightings = {
+        each.signature: target.find_sighting(
+            each.signature, record.observation, findings, is_unexplained=each.is_unexplained
+        )
+        for each in (sighting.failure for sighting in list_sightings(record))
+    }
+    return frozenset(name for name, sighting in sightings.items() if sighting.judge(known) == GroupStatus.KNOWN)
 
 
 def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
@@ -298,7 +304,7 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, pairs: PairedRuns, runner
     for index, (side, own_plan) in enumerate(zip(COMPARISON_SIDES, spec.make_plans(plan), strict=True)):
         side_plan = _make_plan_for_side(own_plan, side)
         # Only its own: the other build may recover from the same exit.
-        expected = tuple(pairs.split_by_build()[index].failures.signatures)
+        expected = tuple(pairs.split_by_build()[index].violations.signatures)
         # A job normally simulates a failing seed several more times, to help group similar failures. A comparison of
         # two builds does not need that. Reruns skip that step, so mark the job as a rerun to save time.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True, expected=expected))

@@ -3,6 +3,8 @@
 B fails if it has an exclusive failure (see `violations.py`), or a failure far more often than A, and chance is ruled
 out. If the user has fixed the seeds and A has no failure, one exclusive failure is enough. B also fails if it exceeds a
 limit that the user has set, such as "at most 20 % slower". Without one, a slower build passes.
+
+An unexplained failure that only B has, or has suspiciously often, leaves the comparison inconclusive.
 """
 
 from __future__ import annotations
@@ -36,8 +38,18 @@ from splitbrain.harness.campaigns.compare.violations import (
     count_failures,
     list_more_frequent_forms,
 )
+from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.classification import (
+    Classification,
+    RunCounts,
+    Tolerance,
+    are_unjudged_tolerated,
+    count_unjudged,
+    decide_outcome,
+    judge_failure,
+)
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
 from splitbrain.harness.util.text import format_count, join_with_and
 
@@ -86,12 +98,15 @@ def _decide_outcome_and_lines(
     pairs: PairedRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float], target_difference: float
 ) -> tuple[Outcome, list[str]]:
     a, b = pairs.split_by_build()
-    safety, headline, details = _judge_failures(pairs)
-    if safety != Outcome.VIOLATION and (problem := _explain_too_few_conclusive_pairs(pairs)):
-        outcome, lines = problem
-        return outcome, [*lines, *_describe_failures(a, b)]
+    safety, headline, details = _judge_violations(pairs)
+    if safety == Outcome.PASS and b.has_unexplained and (doubt := _describe_unexplained_excess(pairs)):
+        safety, headline = judge_failure(is_unexplained=True), doubt
+        details = [*details, "the store may be the reason, but nothing proves it: fix it, or mark it in `known.toml`"]
+    pair_counts = _classify_pairs(pairs)
+    outcome = decide_outcome(pair_counts, [safety], Tolerance.ALL)
+    if safety != Outcome.VIOLATION and not are_unjudged_tolerated(pair_counts, Tolerance.ALL):
+        return outcome, [*_explain_too_few_conclusive_pairs(pairs, pair_counts), *_describe_failures(a, b)]
 
-    outcome = safety
     limit_statuses = check_performance_limits(a, b, ratios, limits)
     if LimitStatus.EXCEEDED in limit_statuses.values():
         outcome = Outcome.VIOLATION
@@ -114,14 +129,14 @@ def _decide_outcome_and_lines(
     ]
 
 
-def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
-    """Returns the outcome apart from limits, a headline if B has a failure of its own, and further lines."""
+def _judge_violations(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
+    """Returns the outcome apart from limits, a headline if B has a violation of its own, and further lines."""
     a, b = pairs.split_by_build()
-    excess = Excess(b.failures, a.failures, tests_suspicions=pairs.tests_suspicions)
+    excess = Excess(b.violations, a.violations, tests_suspicions=pairs.tests_suspicions)
     first = next((each.describe() for each in excess.significant or excess.failures), None)
     headline = first and f"only {b.name} had {first}"
-    if pairs.find_new_signatures and b.violation_count:
-        if new := sorted({signature for run in b.runs for signature in pairs.find_new_signatures(run.record)}):
+    if pairs.find_new_failures and b.violation_count:
+        if new := _list_new_signatures(pairs, is_unexplained=False):
             return Outcome.VIOLATION, f"{b.name} has a new failure", [f"not marked as known: {', '.join(new)}"]
         return Outcome.PASS, headline, [f"those of {b.name} are known"]
     if excess.significant:
@@ -134,7 +149,7 @@ def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
         return Outcome.VIOLATION, headline, [doubt]
     if excess.more_frequent:
         return Outcome.VIOLATION, f"{b.name} had {excess.more_frequent[0]} far more often", []
-    if forms := list_more_frequent_forms(b.failures, a.failures):
+    if forms := list_more_frequent_forms(b.violations, a.violations):
         headline = f"undecided whether {forms[0]} is a new failure of {b.name}"
         return Outcome.INCONCLUSIVE, headline, [f"it may be another form of a failure of {a.name}"]
     if excess.failures:
@@ -144,29 +159,49 @@ def _judge_failures(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:
     return Outcome.PASS, None, []
 
 
-def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, list[str]] | None:
-    """Returns an outcome and a message if too many runs were inconclusive to compare the builds.
+def _describe_unexplained_excess(pairs: PairedRuns) -> str | None:
+    """Returns a headline if B's unexplained failures keep it from passing."""
+    a, b = pairs.split_by_build()
+    if pairs.find_new_failures:
+        new = _list_new_signatures(pairs, is_unexplained=True)
+        return f"{b.name} has a new unexplained failure: {', '.join(new)}" if new else None
+    excess = Excess(b.failures, a.failures)
+    if excess.failures:
+        return f"only {b.name} had {name_failure(excess.failures[0].describe(), is_unexplained=True)}"
+    if names := [*list_more_frequent_forms(b.failures, a.failures), *excess.maybe_more_frequent]:
+        return f"undecided whether {b.name} has {name_failure(names[0], is_unexplained=True)} more often"
+    return None
 
-    Each seed gives a pair of runs, one per build. More than half of the pairs must have two conclusive runs.
-    """
+
+def _list_new_signatures(pairs: PairedRuns, *, is_unexplained: bool) -> list[str]:
+    find, runs = pairs.find_new_failures, pairs.select_runs_of_side("b")
+    new = (failure for run in runs for failure in find(run.record)) if find else ()
+    return sorted({failure.signature for failure in new if failure.is_unexplained == is_unexplained})
+
+
+def _classify_pairs(pairs: PairedRuns) -> RunCounts:
+    """A pair compares the builds only if both runs have a verdict. Their failures are judged separately."""
+    counts = RunCounts()
+    for pair in pairs.complete_pairs:
+        outcomes = [run.record.outcome for run in pair if not is_run_conclusive(run)]
+        counts[Classification.of(worst_outcome([*outcomes, Outcome.PASS]))] += 1
+    planned_pairs = max(len({run.record.seed for run in pairs.select_runs_of_side(side)}) for side in "ab")
+    return counts + RunCounts({Classification.of(Outcome.INCONCLUSIVE): planned_pairs - counts.total()})
+
+
+def _explain_too_few_conclusive_pairs(pairs: PairedRuns, pair_counts: RunCounts) -> list[str]:
     a, b = pairs.split_by_build()
     for build in (a, b):
         if not build.conclusive_count:
-            had_infrastructure_error = any(run.record.outcome == Outcome.INFRASTRUCTURE for run in build.runs)
-            outcome = Outcome.INFRASTRUCTURE if had_infrastructure_error else Outcome.INCONCLUSIVE
-            reasons = [run.record.reasons[0] for run in build.runs[:1]]
-            return outcome, [f"no run of {build.name} was conclusive", *reasons]
-    conclusive_pairs = sum(all(map(is_run_conclusive, pair)) for pair in pairs.complete_pairs)
-    planned_pairs = max(len(a.measured_runs), len(b.measured_runs))
-    if 2 * conclusive_pairs > planned_pairs:
-        return None
-    prefix = f"only {conclusive_pairs} of {format_count(planned_pairs, 'pair')} of runs were"
+            return [f"no run of {build.name} was conclusive", *(run.record.reasons[0] for run in build.runs[:1])]
+    conclusive_pairs = pair_counts.total() - count_unjudged(pair_counts)
+    prefix = f"only {conclusive_pairs} of {format_count(pair_counts.total(), 'pair')} of runs were"
     without_result = [run.record for run in (*a.runs, *b.runs) if not is_run_conclusive(run)]
     if not without_result:
-        return Outcome.INCONCLUSIVE, [f"{prefix} made on both sides", "too few to compare"]
+        return [f"{prefix} made on both sides", "too few to compare"]
     counts = f"{a.conclusive_count} of {format_count(a.run_count, 'run')} of {a.name}"
     counts += f", {b.conclusive_count} of {b.run_count} of {b.name}"
-    return worst_outcome(record.outcome for record in without_result), [
+    return [
         f"{prefix} conclusive on both sides ({counts})",
         "too few to compare",
         f"one of the reasons: {without_result[0].reasons[0]}",
@@ -178,7 +213,7 @@ def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
     ratios = estimate_metric_ratios_between_builds(pairs, alpha)
     differing = [metric for metric in METRICS if ratios[metric.key].differs]
     is_b_worse_by_metric = [((ratios[metric.key].value or 1) < 1) == metric.more_is_better for metric in differing]
-    excess_of_a = Excess(a.failures, b.failures)
+    excess_of_a = Excess(a.violations, b.violations)
     better = None
     if excess_of_a.significant or _has_significantly_more_bad_runs(a, b) or not all(is_b_worse_by_metric):
         better = "is better"
@@ -199,7 +234,7 @@ def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
     """Returns whether `build` had some failure, or was unavailable, in significantly more runs than the `other`."""
     hits, tries = (other.violation_count, build.violation_count), (other.conclusive_count, build.conclusive_count)
-    if fisher_exact_p_value(hits, tries) < BLAME_LEVEL or list_more_frequent_forms(build.failures, other.failures):
+    if fisher_exact_p_value(hits, tries) < BLAME_LEVEL or list_more_frequent_forms(build.violations, other.violations):
         return True
     run_counts = other.run_count, build.run_count
     return fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts) < SIGNIFICANCE_LEVEL
@@ -224,7 +259,8 @@ def _describe_failures(a: BuildRuns, b: BuildRuns) -> Iterator[str]:
     counts = sorted(count_failures(a.failures, b.failures), key=lambda count: (count.a > 0, count.a - count.b))
     for count in counts[:MAX_FAILURES_IN_MESSAGE]:
         mark = " (known)" if all(build.failures.is_known(count.signature) for build in (a, b)) else ""
-        yield f"{count.signature}{mark} in {format_count(count.a, 'run')} of A and {count.b} of B"
+        name = name_failure(count.signature, is_unexplained=count.is_unexplained)
+        yield f"{name}{mark} in {format_count(count.a, 'run')} of A and {count.b} of B"
     if omitted := counts[MAX_FAILURES_IN_MESSAGE:]:
         yield f"compare.json has {format_count(len(omitted), 'more failure')}"
 
@@ -280,7 +316,7 @@ def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_diff
     if ratio.min_detectable is None or ratio.pairs < MIN_PAIRS:
         return
     yield f"a difference of less than {format_min_detectable_difference(ratio)} in the median latency would not show"
-    is_in_campaign = pairs.find_new_signatures is not None
+    is_in_campaign = pairs.find_new_failures is not None
     # The advice to run more seeds is omitted in a campaign, which has no --seeds option.
     if ratio.min_detectable > 1 + target_difference and not is_in_campaign:
         # Estimate how many pairs of runs would reach the target precision. Halving the detectable difference takes four

@@ -9,6 +9,8 @@ first run with each is left out: that run made it exclusive, and many rare forms
 
 A *suspicion* is a failure that is exclusive to a build, or more frequent in it, as long as that may be chance. If
 suspicions get further runs, the run that raised one is no evidence for it.
+
+Only violations can blame a build. Unexplained failures are weighed in a second round, together with those.
 """
 
 from __future__ import annotations
@@ -26,14 +28,13 @@ from splitbrain.harness.diagnosis.evidence import learn_conditions
 from splitbrain.harness.diagnosis.failure import (
     Failure,
     Match,
-    identify,
     list_other_forms,
     match_accepted,
     match_failure,
     needs_conditions,
 )
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, drop_offsets
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.diagnosis.signatures import drop_offsets
+from splitbrain.harness.runner.classification import RunClass, classify_run, list_sightings
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import fisher_exact_p_value
 
@@ -42,7 +43,7 @@ from splitbrain.harness.util.stats import fisher_exact_p_value
 BLAME_LEVEL = 0.001
 EXCLUSIVE_BLAME_LEVEL = 0.002  # Chance has fewer tries here: a failure's first run in the other build ends them.
 DOUBT_LEVEL = 0.05
-ANY_VIOLATION = "violations"
+ANY_VIOLATION, ANY_FAILURE = "violations", "failures"
 
 
 class FailureCount(msgspec.Struct, frozen=True):
@@ -51,6 +52,7 @@ class FailureCount(msgspec.Struct, frozen=True):
     signature: str
     a: int
     b: int
+    is_unexplained: bool = False  # whether no run of either build proves it
 
 
 class ExclusiveFailure(NamedTuple):
@@ -67,27 +69,43 @@ class ExclusiveFailure(NamedTuple):
 class BuildFailures:
     """The failures in each run of one build. A run without a verdict is no evidence that a failure stays away."""
 
-    def __init__(self, results: Sequence[RunResult], known_by_run: Sequence[Collection[str]] = ()) -> None:
+    def __init__(
+        self,
+        results: Sequence[RunResult],
+        known_by_run: Sequence[Collection[str]] = (),
+        *,
+        with_unexplained: bool = False,
+    ) -> None:
+        self.any_name = ANY_FAILURE if with_unexplained else ANY_VIOLATION
         self.seeds: list[int] = []
         self.by_run: list[list[Failure]] = []
         self.unmarked_by_run: list[list[Failure]] = []
         for result, known in zip(results, known_by_run or [()] * len(results), strict=True):
-            if result.outcome in {Outcome.PASS, Outcome.VIOLATION}:
-                failures = list_failures(result)
+            run = classify_run(result)
+            if run.is_judged and (with_unexplained or run.run_class is not RunClass.UNEXPLAINED):
+                seen = (sighting.failure for sighting in list_sightings(result))
+                failures = [each for each in seen if with_unexplained or not each.is_unexplained]
                 self.seeds.append(result.seed)
                 self.by_run.append([_drop_offsets(each) for each in failures])
                 self.unmarked_by_run.append([_drop_offsets(each) for each in failures if each.signature not in known])
         self.signatures = list(dict.fromkeys(failure.signature for run in self.by_run for failure in run))
+        self._proven = {failure.signature for run in self.by_run for failure in run if not failure.is_unexplained}
         observations = [result.observation for result in results if result.observation]
         self._expected: list[Failure] = []
         for signature in self.signatures:
             evidence = learn_conditions([signature], observations if needs_conditions(signature) else [])
             # A setting may be the very thing that is compared.
             conditions = replace(evidence.conditions, settings=())
-            self._expected += [Failure(form, conditions) for form in _list_forms(signature)]
+            self._expected += [
+                Failure(form, conditions, (), self.is_unexplained(signature)) for form in _list_forms(signature)
+            ]
 
     def count_runs(self, signature: str) -> int:
         return sum(any(failure.signature == signature for failure in run) for run in self.by_run)
+
+    def is_unexplained(self, signature: str) -> bool:
+        """Returns whether no run has this signature as a violation."""
+        return signature not in self._proven
 
     def is_known(self, signature: str) -> bool:
         """Returns whether the marks cover every run that had this signature."""
@@ -138,17 +156,21 @@ class Excess:
         self.significant = self._list_significant()
 
         hits = {name: (other.count_covering_runs(name), own.count_runs(name)) for name in own.signatures}
-        hits[ANY_VIOLATION] = sum(map(bool, other.by_run)), sum(map(bool, own.by_run))
+        hits[own.any_name] = sum(map(bool, other.by_run)), sum(map(bool, own.by_run))
         self.more_frequent = [name for name in hits if self._can_blame(*hits[name], BLAME_LEVEL)]
         self.maybe_more_frequent = [name for name in hits if self._compute_chance(*hits[name]) < DOUBT_LEVEL]
 
+    @property
+    def is_blamed(self) -> bool:
+        return bool(self.significant or self.more_frequent)
+
     def find_suspicions_by_seed(self) -> dict[int, str]:
         """There are none if the build is to blame already, or if the other has no run to compare with."""
-        if self.significant or self.more_frequent or not all(self._run_counts):
+        if self.is_blamed or not all(self._run_counts):
             return {}
         suspicions = {}
         for seed, run, exclusive in zip(self._own.seeds, self._own.by_run, self._exclusive_by_run, strict=True):
-            seen = {name for failure in run for name in (failure.signature, ANY_VIOLATION)}
+            seen = {name for failure in run for name in (failure.signature, self._own.any_name)}
             names = [each.describe() for each in self.failures if each.signature in exclusive]
             names += [name for name in self.maybe_more_frequent if name in seen]
             if names:
@@ -176,7 +198,10 @@ class Excess:
 
 def count_failures(a: BuildFailures, b: BuildFailures) -> list[FailureCount]:
     signatures = dict.fromkeys([*b.signatures, *a.signatures])
-    return [FailureCount(signature, a.count_runs(signature), b.count_runs(signature)) for signature in signatures]
+    return [
+        FailureCount(name, a.count_runs(name), b.count_runs(name), a.is_unexplained(name) and b.is_unexplained(name))
+        for name in signatures
+    ]
 
 
 def list_more_frequent_forms(own: BuildFailures, other: BuildFailures) -> list[str]:
@@ -186,21 +211,13 @@ def list_more_frequent_forms(own: BuildFailures, other: BuildFailures) -> list[s
     return [count.signature for count in counts if fisher_exact_p_value((count.a, count.b), tries) < BLAME_LEVEL]
 
 
-def list_failures(result: RunResult) -> list[Failure]:
-    if result.outcome != Outcome.VIOLATION:
-        return []
-    if result.observation and result.observation.sightings:
-        return [sighting.failure for sighting in result.observation.sightings]
-    return [*map(Failure, compute_violation_signatures(result.findings)), *map(identify, result.symptoms)]
-
-
 @lru_cache(maxsize=1024)
 def _list_forms(signature: str) -> tuple[str, ...]:
     return signature, *list_other_forms(signature)
 
 
 def _drop_offsets(failure: Failure) -> Failure:
-    return Failure(drop_offsets(failure.signature), failure.conditions)
+    return Failure(drop_offsets(failure.signature), failure.conditions, is_unexplained=failure.is_unexplained)
 
 
 def _count_repeats(runs: Sequence[dict[str, ConditionSet]]) -> int:

@@ -27,7 +27,7 @@ from splitbrain.harness.campaigns.executors.usage_meter import Usage, UsageMeter
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
-    is_interrupted_without_violation,
+    is_interrupted_without_failure,
     make_result_for_unstarted_run,
     run_job,
     summarize_run_for_campaign,
@@ -190,7 +190,7 @@ class LocalProcessPool(WorkerPool):
         if isinstance(result, Exception):
             raise result
         may_drop = worker.interrupted and not self._keep_interrupted
-        if may_drop and (result is None or is_interrupted_without_violation(result.record)):
+        if may_drop and (result is None or is_interrupted_without_failure(result.record)):
             return None
         if result is None:
             cause = _describe_process_exit(worker.process)

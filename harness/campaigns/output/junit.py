@@ -10,18 +10,22 @@ in the same way.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.jobs import format_one_message_per_violation_type
+from splitbrain.harness.campaigns.failure_groups import advise_on_unexplained
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
+from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, are_unexplained
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
+from splitbrain.harness.diagnosis.failure import name_failure
+from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.classification import has_tested_anything, judge_failure
 from splitbrain.harness.util.text import format_count
 
 # XML 1.0 cannot contain these characters, not even in escaped form.
@@ -31,8 +35,8 @@ INVALID_XML_CHARACTERS = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0
 def render_junit(report: CampaignReport) -> str:
     """Renders the campaign as a JUnit XML test suite.
 
-    A new violation becomes a JUnit `failure`, a run without a verdict becomes an `error`, and a known violation is
-    marked as `skipped`. Every test case gets a unique name, because GitLab ignores duplicates.
+    A new violation becomes a JUnit `failure`. A new unexplained failure or a run without a verdict becomes an `error`,
+    and a known failure is marked as `skipped`. Every test case gets a unique name, because GitLab ignores duplicates.
     """
     suite = ET.Element("testsuite")
     suite.extend(_generate_test_cases(report))
@@ -70,7 +74,8 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
     for rise in report.rises:
         name = _sanitize_for_xml(f"rate of {rise.entry.signature} ({rise.now.setup})")
         case = ET.Element("testcase", classname=report.metadata.campaign, name=name, time="0")
-        _add_outcome_element(case, Outcome.VIOLATION, [rise.describe()], is_known=False)
+        message = name_failure(rise.describe(), is_unexplained=rise.is_unexplained)
+        _add_outcome_element(case, judge_failure(is_unexplained=rise.is_unexplained), [message], is_known=False)
         yield case
     for cell_comparison in report.comparisons:
         comparison = cell_comparison.comparison
@@ -95,8 +100,8 @@ def _generate_test_case_for_missing_runs(report: CampaignReport) -> Iterator[ET.
 
 def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iterator[ET.Element]:
     cell = report.metadata.cells[cell_index]
+    has_tested = has_tested_anything(report.results.tallies[cell_index].classes)
     for record in report.results.records_by_cell[cell_index]:
-        failures = format_one_message_per_violation_type(record.findings)
         failing = report.find_failing_sightings(cell_index, record)
         new_reasons = [_add_differences(report, reason, [sighting]) for sighting, reason in failing.items()]
         command = record.command
@@ -104,7 +109,10 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
             command = format_command_to_repeat_run(cell.plan, Path(record.run), command, record.outcome)
         lines = [*dict.fromkeys([*new_reasons, *record.reasons]), f"run: {record.run}", f"again: {command}"]
         case = _make_test_case(report, cell, f"seed {record.seed}", record.wall_seconds)
-        _add_outcome_element(case, record.outcome, lines, is_known=bool(failures) and not new_reasons)
+        outcomes = [judge_failure(is_unexplained=sighting.failure.is_unexplained) for sighting in failing]
+        # A known failure excuses its run, unless no run of the cell has tested anything.
+        is_known = bool(select_failures(record.findings)) and not failing and has_tested
+        _add_outcome_element(case, worst_outcome(outcomes or [record.outcome]), lines, is_known=is_known)
         yield case
     for bucket in report.results.buckets.values():
         if bucket.cell == cell_index and bucket.example.is_from_experiment:
@@ -121,10 +129,10 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     outcome = report.decide_cell(cell_index)
     new_counts = [
         (_add_differences(report, name, report.results.buckets[cell_index, name].examples), count)
-        for name, count in tally.violations.most_common()
+        for name, count in tally.failures.most_common()
         if name not in known_signatures
     ]
-    known_counts = [(name, count) for name, count in tally.violations.most_common() if name in known_signatures]
+    known_counts = [(name, count) for name, count in tally.failures.most_common() if name in known_signatures]
     # List new violations and errors before known failures. The first line becomes the test case's short message, so it
     # should say why the test case failed.
     counts = [*new_counts, *tally.no_result_reasons.most_common(), *known_counts]
@@ -138,9 +146,14 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     return case
 
 
-def _add_differences(report: CampaignReport, message: str, sightings: Iterable[TargetSighting]) -> str:
-    differences = dict.fromkeys(sighting.describe_difference(report.known) for sighting in sightings)
-    return " ".join([message, *(f"({difference})" for difference in differences if difference)])
+def _add_differences(report: CampaignReport, message: str, sightings: Collection[TargetSighting]) -> str:
+    """Says why no mark covers the sightings, and how to mark an unexplained failure."""
+    notes = [sighting.describe_difference(report.known) for sighting in sightings]
+    if are_unexplained(report.known, sightings):
+        signatures = {sighting.failure.signature for sighting in sightings}
+        ids = (group.id for group in report.groups if not signatures.isdisjoint(group.signatures))
+        notes += [f"unexplained; {advise_on_unexplained(group_id)}" for group_id in ids]
+    return " ".join([message, *(f"({note})" for note in dict.fromkeys(notes) if note)])
 
 
 def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:

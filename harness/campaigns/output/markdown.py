@@ -16,9 +16,11 @@ from splitbrain.harness.campaigns.matrix import has_chosen_workloads
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
+from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.templates import render_markdown_document
+from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.runner.run_result import RunResult, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
@@ -78,7 +80,7 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
         sentences.append(f"{format_count(len(report.failed_comparisons), 'comparison')} failed.")
     if groups:
         sentences.append(_describe_group_counts(groups))
-    unjudged = report.results.run_count - sum(tally.judged_runs.total() for tally in report.results.tallies)
+    unjudged = sum(count_unjudged(tally.classes) for tally in report.results.tallies)
     if unjudged > sum(report.tolerated_runs.values()):
         sentences.append(f"{format_count(unjudged, 'run')} had no verdict.")
     if unrun := report.unrun_cells:
@@ -93,6 +95,8 @@ def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSumma
 def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
     counts = Counter(group.status for group in groups)
     parts = [format_count(counts[GroupStatus.NEW], "new failure") if counts[GroupStatus.NEW] else "No new failure"]
+    if unexplained := sum(group.status == GroupStatus.NEW and group.is_unexplained for group in groups):
+        parts[0] += f" ({unexplained} unexplained)"
     if seen_before := sum(group.status == GroupStatus.NEW and group.earlier_campaigns > 0 for group in groups):
         parts[0] += f" ({seen_before} of them seen before, but not marked as known)"
     if counts[GroupStatus.BACK]:
@@ -171,7 +175,9 @@ def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSumm
     annotations = [f"::error title=comparison::{_escape_github_message(line)}" for line in report.failed_comparisons]
     for group in groups:
         level = "notice" if group.status == GroupStatus.KNOWN else "error"
-        title = _escape_github_property(f"{group.status} failure {group.id}")
+        title = _escape_github_property(
+            name_failure(f"{group.status} failure {group.id}", is_unexplained=group.is_unexplained)
+        )
         lines = [group.reason, *group.remarks, group.command, str(report.folder / "summary.md")]
         message = _escape_github_message("\n".join(lines))
         annotations.append(f"::{level} title={title}::{message}")

@@ -23,6 +23,7 @@ from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RunIndexRow, format_start_time, write_run_index_page
+from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.util.files import temporary_path_for, write_atomically
 
 PARQUET_COLUMNS = (*RunIndexRow.__struct_encode_fields__, "simulated_seconds")
@@ -53,9 +54,7 @@ def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> N
         revision=report.metadata.revision,
         runs=report.results.run_count,
         groups=groups,
-        runs_without_result=sum(
-            tally.outcomes[Outcome.INFRASTRUCTURE] + tally.outcomes[Outcome.INCONCLUSIVE] for tally in tallies
-        ),
+        runs_without_result=sum(count_unjudged(tally.classes) for tally in tallies),
         first_no_result_reason=next((reason for tally in tallies for reason in tally.no_result_reasons), ""),
         failed_comparisons=report.failed_comparisons,
         excused_crashes=report.excused_crashes,

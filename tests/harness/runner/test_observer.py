@@ -65,3 +65,15 @@ def test_a_sighting_has_only_the_conditions_that_came_before_it(tmp_path):
     observation, _ = observe_run(tmp_path, make_log(tmp_path), analysis, {"build": {"settings": {"sync": False}}})
     assert observation.conditions.describe() == "sync=false and a power cut"
     assert [each.failure.conditions.describe() for each in observation.sightings] == ["sync=false and a kill"]
+
+
+def test_unexplained_failure_is_sighted_with_its_conditions_but_a_shortfall_is_not(tmp_path):
+    faults = [("kill", "kill", {"nodes": ["n1"]}, 2.0, 2.5)]
+    write_black_box_run(tmp_path, LOST_TRANSACTION, faults=faults, model="list-append", key="txn")
+    hung = Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "start", at_ns=6 * 10**9)
+    findings = [Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION), hung]
+    analysis = RunAnalysis(Outcome.INCONCLUSIVE, findings, {}, [], check_raft_events({}))
+    observation, suspect = observe_run(tmp_path, make_log(tmp_path), analysis, {})
+    (failure,) = (sighting.failure for sighting in observation.sightings)
+    assert (failure.signature, failure.is_unexplained, failure.conditions.faults) == ("liveness/start", True, ("kill",))
+    assert (observation.is_complete, suspect) == (False, None)

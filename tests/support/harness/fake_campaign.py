@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
-from splitbrain.harness.campaigns.known_failures import find_deciding_entries
+from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, find_deciding_entries
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
@@ -129,6 +129,8 @@ def expand_to_cells(campaign: Campaign) -> tuple[Cell, ...]:
     return expand_campaign(campaign, Path("/nowhere/campaign.toml"), campaign.name)
 
 
-def find_mark_status(known, signature, build, former=()):
+def find_mark_status(
+    known: Sequence[KnownFailure], signature: str, build: str, former: tuple[str, ...] = ()
+) -> TriageStatus | None:
     entries = find_deciding_entries(known, Failure(signature, former_signatures=former), build)
     return entries[0].status if entries else None

@@ -13,8 +13,9 @@ from splitbrain.harness.campaigns.compare.paired_runs import DEFAULT_SPARE_SEEDS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_campaign import make_result_with_findings
 
 Rates = Mapping[str, float]  # the share of runs with each signature
 Script = Callable[[Plan], Iterable[str]]  # returns the signatures of a run
@@ -31,10 +32,7 @@ def make_finding(signature: str) -> Finding:
 
 def compare_scripted(script: Script, spec: ComparisonSpec = DEFAULT_SPEC, noise: Random | None = None) -> Comparison:
     def run(plan: Plan) -> RunResult:
-        findings = [make_finding(signature) for signature in script(plan)]
-        result = make_run_result(plan, Outcome.VIOLATION if findings else Outcome.PASS, ["scripted"])
-        result.findings = findings
-        return result
+        return make_result_with_findings(plan, *(make_finding(signature) for signature in script(plan)))
 
     def measure(result: RunResult, _plan: Plan) -> RunMetrics:
         return RunMetrics(result, {key: noise.lognormvariate(0, TIMING_NOISE) if noise else 1 for key in METRIC_KEYS})
