@@ -67,13 +67,17 @@ class UsualRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     setup: str
     failed: int
     runs: int
-    seconds: int  # of one run
+    seconds: int  # of one run's load
     needs: ConditionSet = ConditionSet()  # Only runs with these conditions count.
     apart_from: str = ""  # a type of fault; if given, only strays count as failed
+    without: ConditionSet = ConditionSet()  # Runs with all of these do not count.
 
     def __post_init__(self) -> None:
         if not 0 <= self.failed <= self.runs or self.seconds < 1:
             raise ValueError("a rate needs `failed` between 0 and `runs`, and positive `seconds`")
+
+    def counts_run(self, conditions: ConditionSet) -> bool:
+        return not self.needs.find_unmet(conditions) and (not self.without or bool(self.without.find_unmet(conditions)))
 
 
 class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):

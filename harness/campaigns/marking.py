@@ -62,7 +62,8 @@ class Marker:
             sightings_by_entry.setdefault(key, []).append(sighting)
         for (position, _), sightings in sightings_by_entry.items():
             if position is None:
-                self._store(self._next_position, _make_entry(group, sightings, status, withdrawn))
+                entry = _make_entry(group, sightings, status, withdrawn)
+                self._store(self._next_position, self._spare_other_sizes(entry, sightings, withdrawn))
                 self._next_position += 1
                 continue
             entry = self.entries[position]
@@ -104,8 +105,8 @@ class Marker:
             # The mark of an identified crash has no conditions, but its rate depends on them.
             needs = entry.conditions if entry.faults else learn_from_nights(entry.signatures, self._nights).conditions
             fixed = extract_option_names([setting for each in samples for setting in each.target.settings])
-            varied = select_settings(needs.settings, extract_option_names(needs.settings) - fixed)
-            rates = update_rates(entry, samples, replace(needs, settings=varied), accepts_rise=position in self._named)
+            needs, covered = (_omit_settings(each, fixed) for each in (needs, entry.conditions))
+            rates = update_rates(entry, samples, needs, covered, accepts_rise=position in self._named)
             self.entries[position] = replace(entry, rates=rates)
 
     def _is_transient(self, name: str, entry: KnownFailure, sightings: Sequence[TargetSighting]) -> bool:
@@ -116,6 +117,22 @@ class Marker:
         # A single value that this campaign never had may belong to another campaign with the same file of marks.
         return len(marked) > 1 or marked <= _collect_values(name, (night.target for night in self._nights))
 
+    def _spare_other_sizes(
+        self, entry: KnownFailure, sightings: Sequence[TargetSighting], withdrawn: Sequence[KnownFailure]
+    ) -> KnownFailure:
+        """A fixed entry overrules known ones. So it covers all sizes of cluster only if none stays known."""
+        stays_known = any(
+            other.status == TriageStatus.KNOWN
+            and not other.allows_nodes(sighting.target.nodes)
+            and other.is_about(sighting.failure.signature)
+            for other in self.entries.values()
+            for sighting in sightings
+        )
+        if entry.status == TriageStatus.KNOWN or not stays_known:
+            return entry
+        sizes = {sighting.target.nodes for sighting in sightings}.union(*(old.nodes for old in withdrawn))
+        return replace(entry, nodes=tuple(sorted(sizes - {0})))
+
     def _store(self, position: int, entry: KnownFailure) -> None:
         self.entries[position] = replace(entry, note=self._note or entry.note)
         self.marked.add(position)
@@ -124,11 +141,7 @@ class Marker:
         """Takes the group out of the entries with the other status that cover it, and returns them as they were."""
         withdrawn, planted = [], _list_planted_builds(group)
         for position, entry in list(self.entries.items()):
-            covered = {
-                sighting.failure.signature
-                for sighting in group.sightings
-                if entry.match(sighting.failure, sighting.target.name) is Match.SAME
-            }
+            covered = {sighting.failure.signature for sighting in group.sightings if _covers(entry, sighting)}
             if entry.status == status or (planted and not entry.planted) or covered.isdisjoint(entry.own_signatures):
                 continue
             withdrawn.append(entry)
@@ -150,7 +163,7 @@ class Marker:
                 build in entry.planted if entry.planted else not _list_planted_builds(group)
             ):
                 continue
-            is_covered = entry.match(failure, build) is Match.SAME and entry.allows_nodes(sighting.target.nodes)
+            is_covered = _covers(entry, sighting)
             is_about_it = entry.is_about(failure.signature)
             is_same_kind = entry.unexplained == _needs_unexplained_entry(group, sighting, status)
             if is_covered or (is_same_kind and (is_about_it or entry.is_about(group.signature))):
@@ -208,6 +221,11 @@ def _make_entry(
     return _limit_to_fixed_settings(entry, sightings) if entry.is_unconditional else entry
 
 
+def _covers(entry: KnownFailure, sighting: TargetSighting) -> bool:
+    target = sighting.target
+    return entry.allows_nodes(target.nodes) and entry.match(sighting.failure, target.name) is Match.SAME
+
+
 def _needs_unexplained_entry(group: GroupSummary, sighting: TargetSighting, status: TriageStatus) -> bool:
     """A fixed failure is back in either form, and a planted bug explains all failures of its build."""
     return sighting.failure.is_unexplained and status == TriageStatus.KNOWN and not _list_planted_builds(group)
@@ -247,11 +265,13 @@ def _collect_values(name: str, targets: Iterable[Target]) -> set[str]:
     return {setting for target in targets for setting in select_settings(target.settings, {name})}
 
 
+def _omit_settings(conditions: ConditionSet, names: set[str]) -> ConditionSet:
+    kept = extract_option_names(conditions.settings) - names
+    return replace(conditions, settings=select_settings(conditions.settings, kept))
+
+
 def _drop_setting(entry: KnownFailure, name: str) -> KnownFailure:
-    conditions, seen_with = (
-        replace(each, settings=select_settings(each.settings, extract_option_names(each.settings) - {name}))
-        for each in (entry.conditions, entry.seen_with)
-    )
+    conditions, seen_with = (_omit_settings(each, {name}) for each in (entry.conditions, entry.seen_with))
     entry = replace(
         entry, any_value=(*entry.any_value, name), evidence=(*entry.evidence, f"widened: {name} has changed")
     )

@@ -1,7 +1,12 @@
 """Notices when a known failure has become much more frequent than when it was marked.
 
 A *setup* is all that decides a failure's rate apart from the store: the cluster, the load, the faults and the version
-of the planner. A *sample* is one night's runs with one setup. A mark has a *usual rate* for each setup.
+of the planner. A *sample* is one night's runs with one setup. A mark has a *usual rate* for each setup. A rate
+depends on the time under load, and not on the wall time, which a failure lengthens by making its run wait.
+
+A rate counts only the runs with the conditions that the failure needs, since the search changes their share. If the
+mark covers further runs, those have a rate of their own, so that a spread to them is a rise. Runs that no rate counts
+are *unrated*. They are held to the highest rate of their setup, if it has any.
 
 If a failure mostly comes just after one type of fault, its other sightings are *strays*. They have a usual rate too,
 since a single stray widens the mark, and a spread to another fault need not multiply the rate of a frequent failure.
@@ -19,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 from scipy.special import betaincinv
 
+from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, UsualRate
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind, ConditionSet, find_typical_conditions
@@ -30,6 +36,7 @@ RISE_FACTOR = 3
 BOUND_LEVEL = 0.1  # Two such bounds part by chance in less than 5 % of cases, even at that factor.
 MIN_SIGHTINGS_FOR_STRAYS = 10
 MAX_RATE_FOR_STRAYS = 2 / 3  # A more frequent failure may just follow whichever fault the search puts first.
+NO_CONDITIONS = ConditionSet()
 
 
 class JudgedRun(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -51,20 +58,19 @@ class JudgedRun(msgspec.Struct, frozen=True, omit_defaults=True):
 class Sample(msgspec.Struct, frozen=True):
     target: Target
     setup: str
-    seconds: int  # of one run
+    seconds: int  # of one run's load
     runs: list[tuple[JudgedRun, int]]  # the distinct ones that were judged, each with its count
 
 
 class _Counts(NamedTuple):
-    sample: Sample
-    needs: ConditionSet
+    empty_rate: UsualRate  # says which runs were counted
     runs: int
     failed: Counter[ConditionSet]  # by their suspects
 
     def make_rate(self, apart_from: str = "") -> UsualRate:
         fault = Condition(ConditionKind.FAULT, apart_from)
         failed = sum(count for suspects, count in self.failed.items() if fault not in suspects.expand())
-        return UsualRate(self.sample.setup, failed, self.runs, self.sample.seconds, self.needs, apart_from)
+        return replace(self.empty_rate, failed=failed, runs=self.runs, apart_from=apart_from)
 
 
 class Rise(NamedTuple):
@@ -74,10 +80,16 @@ class Rise(NamedTuple):
     is_unexplained: bool  # whether it takes unexplained failures to show the rise
 
     def describe(self) -> str:
-        runs = format_count(self.now.runs, "run") + (f" with {self.now.needs.describe()}" if self.now.needs else "")
         usual = f"{self.usual.failed:,} of {self.usual.runs:,}"
-        counts = f"{self.now.failed:,} of {runs}, but {usual} when marked ({self.now.setup})"
+        counts = f"{describe_counts(self.now)}, but {usual} when marked ({self.now.setup})"
         return f"it has become more frequent{describe_strays(self.now)}: {counts}"
+
+
+def describe_counts(rate: UsualRate) -> str:
+    text = f"{rate.failed:,} of {format_count(rate.runs, 'run')}"
+    if rate.needs:
+        text += f" with {rate.needs.describe()}"
+    return f"{text} without {rate.without.describe()}" if rate.without else text
 
 
 def describe_strays(rate: UsualRate) -> str:
@@ -86,35 +98,90 @@ def describe_strays(rate: UsualRate) -> str:
 
 def find_rises(known: Iterable[KnownFailure], samples: Sequence[Sample]) -> Iterator[Rise]:
     for entry in known:
-        for usual in entry.rates:
-            for now in _measure_again(entry, samples, usual):
-                if _has_risen(usual, now):
-                    proven = _measure_again(entry, map(_drop_unexplained, samples), usual)
-                    yield Rise(entry, usual, now, not any(_has_risen(usual, each) for each in proven))
+        for sample in _select_samples(entry, samples):
+            for usual, now in _list_rises(entry, sample):
+                is_proven = any(rate == usual for rate, _ in _list_rises(entry, _drop_unexplained(sample)))
+                yield Rise(entry, usual, now, is_unexplained=not is_proven)
 
 
 def update_rates(
-    entry: KnownFailure, samples: Sequence[Sample], needs: ConditionSet, *, accepts_rise: bool
+    entry: KnownFailure, samples: Sequence[Sample], needs: ConditionSet, covered: ConditionSet, *, accepts_rise: bool
 ) -> tuple[UsualRate, ...]:
-    """Adds the rates that the mark lacks, as after it was widened, and improves those from a much shorter night."""
+    """Adds the rates that the mark lacks, as after it was widened, and improves those from a much shorter night.
+
+    The failure `needs` these conditions, and the mark covers all runs with the `covered` ones.
+    """
     rates = list(entry.rates)
-    for index, usual in enumerate(entry.rates):
-        for now in _measure_again(entry, samples, usual):
-            is_sharper = now.runs >= 2 * usual.runs and now.failed * usual.runs <= usual.failed * now.runs
-            if is_sharper or (accepts_rise and (now.runs >= usual.runs or _has_risen(usual, now))):
-                rates[index] = now
     for sample in _select_samples(entry, samples):
-        covered = {
-            bool(rate.apart_from) for rate in rates if rate.setup == sample.setup and not rate.needs.find_unmet(needs)
-        }
-        rates += [rate for rate in _measure_first_rates(entry, sample, needs) if bool(rate.apart_from) not in covered]
+        if _list_rises(entry, sample) and not accepts_rise:
+            continue
+        rates += [rate for rate in _find_usual_rates(entry, sample) if rate not in rates]
+        for index, usual in enumerate(rates):
+            if usual.setup == sample.setup and (now := _measure_again(entry, sample, usual)):
+                is_sharper = now.runs >= 2 * usual.runs and now.failed * usual.runs <= usual.failed * now.runs
+                if is_sharper or (accepts_rise and (now.runs >= usual.runs or _has_risen(usual, now))):
+                    rates[index] = now
+        wide_enough = [rate for rate in rates if rate.setup == sample.setup and rate.counts_run(needs)]
+        present = {bool(rate.apart_from) for rate in wide_enough if not rate.without}
+        rates += [rate for rate in _measure_first_rates(entry, sample, needs) if bool(rate.apart_from) not in present]
+        if needs.find_unmet(covered) and _count_runs(entry, _select_unrated_runs(sample, rates), covered).runs:
+            rest = _count_runs(entry, sample, covered, without=needs)
+            rates += [rest.make_rate()] if rest.runs else []
     return tuple(rates)
 
 
 def list_setups_without_rate(entry: KnownFailure, samples: Sequence[Sample]) -> list[str]:
-    rated = {usual.setup for usual in entry.rates}
-    unrated = (each for each in _select_samples(entry, samples) if each.setup not in rated)
-    return [sample.setup for sample in unrated if _count_runs(entry, sample, ConditionSet()).failed]
+    """Returns those in which the failure came in unrated runs."""
+    unrated = (_select_unrated_runs(each, _find_usual_rates(entry, each)) for each in _select_samples(entry, samples))
+    return [sample.setup for sample in unrated if _count_runs(entry, sample).failed]
+
+
+def _list_rises(entry: KnownFailure, sample: Sample) -> list[tuple[UsualRate, UsualRate]]:
+    """Returns pairs of a usual rate and tonight's."""
+    rates = _find_usual_rates(entry, sample)
+    pairs = [(usual, _measure_again(entry, sample, usual)) for usual in rates]
+    if rates and (unrated := _count_runs(entry, _select_unrated_runs(sample, rates))).runs:
+        highest = max(rates, key=lambda rate: rate.failed / max(1, rate.runs))
+        pairs.append((highest, replace(unrated.make_rate(), without=highest.needs)))
+    return [(usual, now) for usual, now in pairs if now and _has_risen(usual, now)]
+
+
+def _find_usual_rates(entry: KnownFailure, sample: Sample) -> list[UsualRate]:
+    """Returns those of the sample's setup. If a new row has lengthened its name, it inherits those of the old name."""
+    setups = _list_fitting_setups(entry, sample)
+    setup = sample.setup if sample.setup in setups else next(iter(setups), None)
+    return [replace(rate, setup=sample.setup) for rate in entry.rates if rate.setup == setup]
+
+
+def _keep_longer_name(entry: KnownFailure, sample: Sample) -> Sample:
+    """The removal of a row may have shortened the name of the setup, even to the name of that row."""
+    longer = (setup for setup in _list_fitting_setups(entry, sample) if _list_words(setup) > _list_words(sample.setup))
+    return replace(sample, setup=next(longer, sample.setup))
+
+
+def _list_fitting_setups(entry: KnownFailure, sample: Sample) -> list[str]:
+    """Returns the mark's names for this setup, the longest first.
+
+    A name has the build and the settings only as far as other rows of the matrix differ in them.
+    """
+    words, rest = _list_words(sample.target.name), sample.setup.partition(" on ")[2]
+    fitting = {
+        setup
+        for setup in (rate.setup for rate in entry.rates)
+        if setup == sample.setup or (setup.partition(" on ")[2] == rest and _list_words(setup) <= words)
+    }
+    return sorted(fitting, key=lambda setup: (-len(_list_words(setup)), setup))
+
+
+def _list_words(setup: str) -> set[str]:
+    """Returns the store, build and settings with which the name begins."""
+    return set(setup.partition(" on ")[0].split()) - {DEFAULT_BUILD}
+
+
+def _select_unrated_runs(sample: Sample, rates: Iterable[UsualRate]) -> Sample:
+    own = [rate for rate in rates if rate.setup == sample.setup and not rate.apart_from]
+    runs = [(run, count) for run, count in sample.runs if not any(rate.counts_run(run.conditions) for rate in own)]
+    return replace(sample, runs=runs)
 
 
 def _measure_first_rates(entry: KnownFailure, sample: Sample, needs: ConditionSet) -> Iterator[UsualRate]:
@@ -124,15 +191,16 @@ def _measure_first_rates(entry: KnownFailure, sample: Sample, needs: ConditionSe
     if MIN_SIGHTINGS_FOR_STRAYS <= counts.failed.total() <= MAX_RATE_FOR_STRAYS * counts.runs:
         faults = ConditionSet.of(find_typical_conditions(counts.failed)).faults
         for rate in sorted(map(counts.make_rate, faults), key=lambda rate: rate.failed)[:1]:
-            yield from _measure_again(entry, [sample], rate)
+            if strays := _measure_again(entry, sample, rate):
+                yield strays
 
 
-def _measure_again(entry: KnownFailure, samples: Iterable[Sample], usual: UsualRate) -> Iterator[UsualRate]:
-    for sample in _select_samples(entry, samples):
-        # Strays may come from whatever the search has avoided for another failure.
-        runs = [(run, count) for run, count in sample.runs if not (usual.apart_from and run.avoided)]
-        if sample.setup == usual.setup and (counts := _count_runs(entry, replace(sample, runs=runs), usual.needs)).runs:
-            yield counts.make_rate(usual.apart_from)
+def _measure_again(entry: KnownFailure, sample: Sample, usual: UsualRate) -> UsualRate | None:
+    """Returns None if the sample has no run that the rate counts."""
+    # Strays may come from whatever the search has avoided for another failure.
+    runs = [(run, count) for run, count in sample.runs if not (usual.apart_from and run.avoided)]
+    counts = _count_runs(entry, replace(sample, runs=runs), usual.needs, usual.without)
+    return counts.make_rate(usual.apart_from) if counts.runs else None
 
 
 def _drop_unexplained(sample: Sample) -> Sample:
@@ -142,7 +210,7 @@ def _drop_unexplained(sample: Sample) -> Sample:
 def _select_samples(entry: KnownFailure, samples: Iterable[Sample]) -> list[Sample]:
     if entry.planted or entry.status != TriageStatus.KNOWN:
         return []
-    return [sample for sample in samples if _is_about(entry, sample.target)]
+    return [_keep_longer_name(entry, sample) for sample in samples if _is_about(entry, sample.target)]
 
 
 def _is_about(entry: KnownFailure, target: Target) -> bool:
@@ -150,9 +218,11 @@ def _is_about(entry: KnownFailure, target: Target) -> bool:
     return is_same_store and target.is_within(entry)
 
 
-def _count_runs(entry: KnownFailure, sample: Sample, needs: ConditionSet) -> _Counts:
-    """Counts only the runs that had the conditions in `needs`."""
-    runs = [(run, count) for run, count in sample.runs if not needs.find_unmet(run.conditions)]
+def _count_runs(
+    entry: KnownFailure, sample: Sample, needs: ConditionSet = NO_CONDITIONS, without: ConditionSet = NO_CONDITIONS
+) -> _Counts:
+    empty_rate = UsualRate(sample.setup, 0, 0, sample.seconds, needs, without=without)
+    runs = [(run, count) for run, count in sample.runs if empty_rate.counts_run(run.conditions)]
     failed = {run: suspects for run, _ in runs if (suspects := run.find_suspects(entry)) is not None}
     # The search may avoid a condition before any mark names it. Such runs would hide a rise, or later feign one.
     sightings: Counter[ConditionSet] = Counter()
@@ -164,7 +234,7 @@ def _count_runs(entry: KnownFailure, sample: Sample, needs: ConditionSet) -> _Co
     for run, count in runs:
         if run in failed:
             by_suspects[failed[run]] += count
-    return _Counts(sample, needs, sum(count for _, count in runs), by_suspects)
+    return _Counts(empty_rate, sum(count for _, count in runs), by_suspects)
 
 
 def _has_risen(usual: UsualRate, now: UsualRate) -> bool:

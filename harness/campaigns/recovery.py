@@ -67,6 +67,7 @@ class StoredRun(msgspec.Struct):
             findings=self.findings,
             operations=self.operations,
             wall_seconds=self.wall_seconds,
+            load_seconds=self.plan.seconds,
             explanation=self.explanation,
             roles=self.plan.roles,
             faults_by_role=self.faults_by_role,

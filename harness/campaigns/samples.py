@@ -36,10 +36,10 @@ def collect_samples(results: CampaignResults) -> list[Sample]:
         cells_by_setup.setdefault(_name_setup(plan, peers), []).append(index)
     samples = []
     for setup, indexes in cells_by_setup.items():
-        counts = {index: results.tallies[index].judged_runs for index in indexes}
-        if runs := sum(counts.values(), Counter[JudgedRun]()):
-            seconds = sum(_find_run_seconds(results, index) * own.total() for index, own in counts.items())
-            samples.append(Sample(results.targets[indexes[0]], setup, round(seconds / runs.total()), [*runs.items()]))
+        tallies = [results.tallies[index] for index in indexes]
+        if runs := sum((tally.judged_runs for tally in tallies), Counter[JudgedRun]()):
+            seconds = round(sum(tally.load_seconds for tally in tallies) / runs.total())
+            samples.append(Sample(results.targets[indexes[0]], setup, max(1, seconds), [*runs.items()]))
     return samples
 
 
@@ -59,9 +59,3 @@ def _name_setup(plan: Plan, peers: Sequence[Plan]) -> str:
         replace(plan, build=build, options=options, seconds=usual.seconds, block=usual.block)
     )
     return f"{label}, planner {PLANNER_VERSION}" if CHAOS in plan.faults else label
-
-
-def _find_run_seconds(results: CampaignResults, index: int) -> float:
-    plan, tally = results.cells[index].plan, results.tallies[index]
-    is_chosen_by_search = CHAOS in plan.faults and "seconds" not in plan.explicit_fields
-    return max(1, plan.seconds, tally.wall_seconds / max(1, tally.run_count) if is_chosen_by_search else 0)

@@ -188,6 +188,7 @@ class CellTally(msgspec.Struct):
     classes: RunCounts = msgspec.field(default_factory=Counter)
     ok_operations: int = 0
     wall_seconds: float = 0.0
+    load_seconds: float = 0.0  # of the judged runs
     simulated_seconds: float = 0.0
     # The number of failing runs for each failure signature.
     failures: Counter[str] = msgspec.field(default_factory=Counter)
@@ -266,6 +267,7 @@ class CampaignResults:
                 self._add_symptom(result, row, signature, reason)
             if row.classification.is_judged:
                 tally.judged_runs[self._make_judged_run(result, row)] += 1
+                tally.load_seconds += result.record.load_seconds or self.cells[result.cell].plan.seconds
                 continue
             if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
                 tally.no_result_reasons[row.reasons[0]] += 1

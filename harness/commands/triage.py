@@ -40,7 +40,7 @@ from splitbrain.harness.campaigns.known_failures import (
 from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
 from splitbrain.harness.campaigns.marking import Marker, narrow_entry
 from splitbrain.harness.campaigns.observations import TargetObservations, read_earlier_observations, read_observations
-from splitbrain.harness.campaigns.rates import Sample, describe_strays
+from splitbrain.harness.campaigns.rates import Sample, describe_counts, describe_strays
 from splitbrain.harness.campaigns.samples import read_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.commands.terminal_output import (
@@ -260,8 +260,7 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
             yield f"  on clusters with nodes = {list(entry.nodes)}"
         for rate in entry.rates:
             if rate.failed:
-                counts = f"{rate.failed:,} of {format_count(rate.runs, 'run')}"
-                yield f"  its usual rate{describe_strays(rate)} is {counts} ({rate.setup})"
+                yield f"  its usual rate{describe_strays(rate)} is {describe_counts(rate)} ({rate.setup})"
         for name in sorted(set(entry.any_value) - extract_option_names(entry.settings)):
             yield f"  it covers any value of {name}, which has changed between nights: to limit it, edit `settings`"
         if entry.is_unconditional:

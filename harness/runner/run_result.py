@@ -59,6 +59,7 @@ class RunResult(msgspec.Struct):
     wall_seconds: float
     explanation: str | None
     command: str
+    load_seconds: float = 0.0  # as planned for this store; 0 if unknown
     extended_seconds: float = 0.0  # How many seconds the run continued past its planned end.
     # The conditions for passing that were still unmet at the planned end, and so caused the run to be extended.
     extended_for: list[str] = []
@@ -145,6 +146,7 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         caveats=analysis.caveats,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},
         explanation=analysis.explanation,
+        load_seconds=log.plan.seconds,
         extended_seconds=round(log.times.extended_ns / SECOND, 3),
         extended_for=log.times.extended_for,
         strategy=scenario.strategy,

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -14,12 +15,14 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import campaign_outcome, job_dispatcher, samples
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
-from splitbrain.harness.campaigns.known_failures import TriageStatus, read_known_failures
+from splitbrain.harness.campaigns.known_failures import TriageStatus, read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.failure import Failure, identify
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial
 from splitbrain.harness.search.history import SearchHistory, SearchTotals
 from splitbrain.harness.search.history_file import load_tried_fault_counts, save_tried_fault_counts
@@ -259,3 +262,88 @@ def test_end_of_avoiding_a_second_trigger_is_no_spread(tmp_path):
     run_night(tmp_path, [STALE] * 20, 60, suspects=[KILL] * 20, spared=57)
     mark(tmp_path)
     assert run_night(tmp_path, [STALE] * 40, 60, suspects=[KILL, PAUSE] * 20).outcome == "pass"
+
+
+CRASH = Finding(Outcome.VIOLATION, Check.EXIT, part="boom/in apply", former_signatures=("exit/boom",))
+OFTEN, RARE = (ConditionSet((f"snapshots={value}",)) for value in ("often", "rare"))
+
+
+def run_scripted_night(folder, script, *rows):
+    """`script` takes a run's number and plan. It returns the findings, and the fields to change in the result."""
+    numbers = itertools.count()
+
+    def run(plan, *arguments):
+        findings, fields = script(next(numbers), plan)
+        return replace(fake.FakeRunner(lambda _: findings)(plan, *arguments), **fields)
+
+    return fake.run_fake_campaign(folder / "results", run, Campaign("nightly", rows), file_folder=folder)
+
+
+@pytest.mark.parametrize("field, outcome", [("wall_seconds", "violation"), ("load_seconds", "pass")])
+def test_only_more_time_under_load_allows_a_higher_rate(tmp_path, field, outcome):
+    chaos = Matrix(seeds="fresh 40", faults=("chaos",))
+    run_scripted_night(tmp_path, lambda number, _: ([STALE] * (number < 3), {field: 35.0}), chaos)
+    mark(tmp_path)
+    assert run_scripted_night(tmp_path, lambda *_: ([STALE], {field: 350.0}), chaos).outcome == outcome
+
+
+def run_night_with_setting(folder, is_failing, often_every=2):
+    def script(number, _plan):
+        conditions = RARE if number % often_every else OFTEN
+        findings = [CRASH] * is_failing(number)
+        sightings = tuple(Sighting(replace(identify(each), conditions=conditions)) for each in findings)
+        return findings, {"observation": Observation(f"{id(is_failing)}-{number}", conditions, sightings)}
+
+    return run_scripted_night(folder, script, Matrix(seeds="fresh 40"))
+
+
+def test_crash_that_needed_a_setting_rises_by_spreading_but_not_by_more_runs_with_it(tmp_path):
+    run_night_with_setting(tmp_path, lambda number: number % 4 == 0, often_every=4)
+    assert not mark(tmp_path).conditions
+    assert run_night_with_setting(tmp_path, lambda _: True, often_every=1).outcome == "pass"
+    report = run_night_with_setting(tmp_path, lambda _: True)
+    assert "20 of 20 runs without snapshots=often, but 0 of 30" in read_group(report)["differences"][0]
+    mark(tmp_path)
+    assert run_night_with_setting(tmp_path, lambda _: True).outcome == "violation"
+    mark(tmp_path, report.groups[0].id)
+    assert run_night_with_setting(tmp_path, lambda _: True).outcome == "pass"
+
+
+def test_stored_rate_with_conditions_also_limits_the_other_runs_of_its_mark(tmp_path):
+    run_night_with_setting(tmp_path, lambda number: number == 0)
+    entry = mark(tmp_path)
+    stored = replace(entry, rates=(replace(entry.rates[0], runs=20, needs=OFTEN),))
+    write_known_failures(tmp_path / "known.toml", [stored])
+    report = run_night_with_setting(tmp_path, lambda number: number == 1)
+    assert (report.outcome, "no usual rate" in read_group(report)["warnings"][0]) == ("pass", True)
+    assert run_night_with_setting(tmp_path, lambda number: number % 2).outcome == "violation"
+    assert mark(tmp_path).rates == stored.rates
+
+
+@pytest.mark.parametrize("faults", ["kill", "pause"])
+@pytest.mark.parametrize("is_added", [True, False], ids=["added", "removed"])
+def test_row_with_another_build_leaves_a_row_its_rate(tmp_path, faults, is_added):
+    own = Matrix(seeds="fresh 30", faults=("kill",), builds=("git:HEAD",))
+    first, second = [(own,), (own, Matrix(seeds="fresh 2", faults=(faults,)))][:: 1 if is_added else -1]
+
+    def fail_in(count):
+        seen = itertools.count()
+        return lambda _, plan: ([STALE] * (plan.build == "git:HEAD" and next(seen) < count), {})
+
+    with patch.object(campaign_module, "fingerprint_code_under_test", lambda *_: ""):
+        run_scripted_night(tmp_path, fail_in(1), *first)
+        mark(tmp_path)
+        report = run_scripted_night(tmp_path, fail_in(2), *second)
+        assert (report.outcome, read_group(report)["warnings"]) == ("pass", [])
+        assert run_scripted_night(tmp_path, fail_in(30), *second).outcome == "violation"
+
+
+@pytest.mark.parametrize("known_nodes, statuses", [(1, ["known", "back"]), (3, ["back", "back"])])
+def test_fix_leaves_only_the_mark_for_another_number_of_nodes(tmp_path, known_nodes, statuses):
+    run_night(tmp_path, [STALE], 2, nodes=known_nodes, faults=("kill",))
+    entry = mark(tmp_path)
+    group = run_night(tmp_path, [STALE], 2, nodes=3, faults=("kill",)).groups[0]
+    list_or_mark_campaign_failures("nightly", fixed=group.id, results=str(tmp_path / "results"))
+    assert (entry in read_known_failures(tmp_path / "known.toml")) == (known_nodes == 1)
+    reports = [run_night(tmp_path, [STALE], 2, nodes=count, faults=("kill",)) for count in (1, 3)]
+    assert [report.groups[0].status for report in reports] == statuses
