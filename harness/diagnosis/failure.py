@@ -8,7 +8,7 @@ failure may be set aside because of another, as marks, campaigns and `compare` d
 not pass a night:
 
 - A detail that the accepted failure lacked, such as a role or a crash's message, may mean another bug.
-- An unexplained failure covers no violation. Whoever accepted it had seen no proof.
+- An unexplained failure covers only itself: no special case, and no violation. Whoever accepted it had seen no proof.
 """
 
 from __future__ import annotations
@@ -92,7 +92,9 @@ def match_accepted(accepted: Failure, seen: Failure, *, is_fixed: bool = False) 
     """Never returns `POSSIBLE`, and ignores former signatures. With `is_fixed`, the first one must not come back."""
     match = match_failure(accepted, replace(seen, former_signatures=()))
     own, other = parse_signature(accepted.signature), parse_signature(seen.signature)
-    if own.name == rules.STALE and not is_fixed:
+    if accepted.is_unexplained:
+        has_same_details = drop_offsets(own.error or own.name) == drop_offsets(other.error or other.name)
+    elif own.name == rules.STALE and not is_fixed:
         has_same_details = other.plain.name == rules.STALE
     elif "/" in own.name and has_message(seen.signature):
         # After a fix, a crash at another offset need not be the fixed one.

@@ -115,6 +115,14 @@ def test_its_mark_covers_no_violation_but_the_mark_of_a_violation_covers_it(tmp_
     assert run_night(tmp_path, HUNG, PROVEN_HUNG, runs=2).outcome == "pass"
 
 
+@pytest.mark.parametrize("vague", [replace(NO_START, part=""), replace(HUNG, rule="responses")])
+def test_its_mark_covers_no_failure_with_further_details(tmp_path, vague):
+    run_night(tmp_path, vague, runs=2)
+    triage(tmp_path, known_="all")
+    assert run_night(tmp_path, vague, runs=2).outcome == "pass"
+    assert run_night(tmp_path, replace(vague, part="no quorum"), runs=2).outcome == "inconclusive"
+
+
 def test_marking_it_does_not_widen_the_mark_of_a_violation(tmp_path):
     (tmp_path / "known.toml").write_text('[[failure]]\nsignature = "liveness/start"\nfaults = ["power"]\nformat = 3\n')
     assert run_night(tmp_path, HUNG, runs=2, faults_by_run=["kill"]).outcome == "inconclusive"
