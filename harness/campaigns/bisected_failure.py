@@ -16,6 +16,7 @@ from splitbrain.harness.diagnosis.signatures import drop_offsets
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.runner.run_result import RunResult
 
 
@@ -61,9 +62,9 @@ class BisectedFailure:
 
 
 def _is_complete(run: RunResult) -> bool:
-    """A short scenario is often inconclusive just because it tests little."""
+    """A short scenario is often inconclusive just because it tests little. An unexplained failure may hide one."""
     if run.outcome != Outcome.VIOLATION:
-        return run.outcome != Outcome.INFRASTRUCTURE
+        return run.outcome != Outcome.INFRASTRUCTURE and not classify_run(run).has_failure
     if run.observation:
         return run.observation.is_complete
     return not any(finding.check in NODE_FAILURE_CHECKS for finding in run.findings)

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec, choose_seeds
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
@@ -174,6 +175,11 @@ def test_its_last_run_outlives_the_limit_on_disk_space(tmp_path, monkeypatch, fi
     (record,) = run_night(tmp_path, finding, runs=1).results.records
     run_night(tmp_path, runs=1, keep=Retention(gigabytes=1e-9))
     assert Path(record.run).exists() == is_kept
+
+
+@pytest.mark.parametrize("finding, clean_runs", [(HUNG, 0), (IDLE, 1)])
+def test_its_run_does_not_clear_a_revision_in_a_bisection(finding, clean_runs):
+    assert BisectedFailure(identify(STALE)).count_runs([make_measured_run(finding).record]) == (0, clean_runs)
 
 
 def test_later_runs_expect_only_violations():
