@@ -28,6 +28,10 @@ STATUS_REJECTED = 409
 STATUS_UNAVAILABLE = 503
 REDIRECT_AND_CLIENT_ERROR_STATUSES = range(300, 500)
 
+# In the body of an adapter's failed attempt.
+LEADER_FIELD = "redirect"
+CONFLICT_FIELD = "conflict"
+
 ANY_NODE = ""  # A request with `preferred_node=ANY_NODE` lets the client choose the node.
 
 
@@ -103,6 +107,17 @@ class OperationAttempt(msgspec.Struct, frozen=True):
         if self.definite:
             return self.status in {STATUS_NO_RESPONSE, STATUS_REDIRECT}
         return self._status_before_adapter_error in REDIRECT_AND_CLIENT_ERROR_STATUSES
+
+    @property
+    def names_other_node(self) -> bool:
+        """Returns whether the node told the client where to go, instead of only refusing the request."""
+        has_leader = isinstance(self.body, dict) and bool(self.body.get(LEADER_FIELD))
+        return has_leader or STATUS_REDIRECT in {self.status, self._status_before_adapter_error}
+
+    @property
+    def was_conflict(self) -> bool:
+        """Returns whether the store has rolled the operation back."""
+        return isinstance(self.body, dict) and CONFLICT_FIELD in self.body
 
     @property
     def was_unavailable(self) -> bool:

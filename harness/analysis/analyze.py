@@ -32,7 +32,8 @@ from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_
 from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
-from splitbrain.harness.analysis.liveness import check_down_members, check_liveness
+from splitbrain.harness.analysis.late_recoveries import evaluate_recovery_times
+from splitbrain.harness.analysis.liveness import check_liveness
 from splitbrain.harness.analysis.logged_errors import find_logged_errors
 from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
 from splitbrain.harness.analysis.outages import check_outages
@@ -56,6 +57,7 @@ from splitbrain.harness.analysis.resource_growth import (
     should_check_resource_growth,
 )
 from splitbrain.harness.analysis.run_facts import collect_run_facts
+from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.diagnosis.damage import name_damage
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash, merge_excused_crashes
 from splitbrain.harness.diagnosis.findings import (
@@ -138,24 +140,26 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     logs = find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *check_for_unexpected_node_exits(log)])
     log.findings += logs.findings
 
-    criteria = evaluate_pass_criteria(log)
+    slumps = SlumpDetector.from_log(log)
+    criteria = [*evaluate_pass_criteria(log), *evaluate_recovery_times(log, slumps)]
     resources = None
     if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
-    findings = _collect_findings(log, raft, criteria, verdicts)
+    findings = _collect_findings(log, raft, criteria, verdicts, slumps)
     if not any(finding.is_violation for finding in findings) and (unmet := evaluate_durability_criteria(log)):
         criteria += unmet
-        findings = _collect_findings(log, raft, criteria, verdicts)
+        findings = _collect_findings(log, raft, criteria, verdicts, slumps)
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
-    caveats = list_caveats(log, verdicts) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
+    caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
     failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
     excused = _list_excused_crashes([*log.nodes.excused_crashes, *logs.excused], findings)
     symptoms: list[Finding] = []
-    if outcome == Outcome.VIOLATION:
+    if any(finding.is_failure for finding in findings):
         facts = collect_run_facts(log, findings)
         findings, symptoms = separate_symptoms(name_damage(findings, facts), facts)
+    if outcome == Outcome.VIOLATION:
         findings = _add_notes(log, findings)
     return RunAnalysis(
         outcome,
@@ -239,12 +243,12 @@ def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | 
 
 
 def _collect_findings(
-    log: RunLog, raft: RaftCheck, criteria: list[PassCriterion], verdicts: dict[str, Verdict]
+    log: RunLog, raft: RaftCheck, criteria: list[PassCriterion], verdicts: dict[str, Verdict], slumps: SlumpDetector
 ) -> list[Finding]:
     """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
     infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-    liveness_failures = log.findings_of_checks(Check.LIVENESS)
     exits = check_for_unexpected_node_exits(log)
+    liveness_failures = check_liveness(log, slumps, {finding.node for finding in exits})
 
     findings = _history_findings_by_time(log, verdicts)
     findings += log.findings_of_checks(Check.ASSERTION, Check.INVARIANT)
@@ -255,28 +259,21 @@ def _collect_findings(
     findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
     findings += infrastructure_errors
     findings += log.findings_of_checks(Check.PASS_CRITERION)
-    has_violation = any(finding.is_violation for finding in (*findings, *liveness_failures))
-    findings += _early_end_findings(log, has_violation=has_violation)
+    has_failure = any(finding.is_failure for finding in (*findings, *liveness_failures))
+    findings += _early_end_findings(log, has_failure=has_failure)
     findings += _failed_heal_findings(log)
-    # Blame the store for not recovering only if nothing else can explain it: neither an infrastructure error, nor the
-    # user interrupting the run.
-    if not infrastructure_errors and not log.ending.interrupted:
-        findings += liveness_failures
-    exited_nodes = {finding.node for finding in exits}
-    findings += check_liveness(log, exited_nodes)
+    findings += liveness_failures
     findings += check_outages(log)
-    if not log.has_node_failure:
-        findings += check_down_members(log, exited_nodes)
 
     # If a failure ended the run early, report only that failure. Do not also complain that the run tested too little.
     was_cut_short = (
         log.findings_of_checks(Check.INVARIANT, Check.PASS_CRITERION)
-        or liveness_failures
-        or (has_violation and not log.ending.completed)
+        or log.recovery.stuck_step
+        or (has_failure and not log.ending.completed)
         or (infrastructure_errors and not log.ending.completed)
     )
     if not was_cut_short:
-        findings += _unmet_criteria_findings(criteria, with_advice=not findings)
+        findings += _unmet_criteria_findings(criteria, is_alone=not findings)
     if not findings:
         return [_pass_finding(log)]
     if log.machine.was_disk_full and log.capabilities.keeps_node_data:
@@ -311,12 +308,12 @@ def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list
     return firsts + [finding for findings in by_workload for finding in findings[1:]]
 
 
-def _early_end_findings(log: RunLog, *, has_violation: bool) -> list[Finding]:
+def _early_end_findings(log: RunLog, *, has_failure: bool) -> list[Finding]:
     if log.ending.interrupted:
         return [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
     if log.ending.stopped_at_violation:
         return [Finding(Outcome.INCONCLUSIVE, Check.STOPPED)]
-    if not log.ending.completed and not has_violation and not log.findings_of_checks(Check.PASS_CRITERION):
+    if not log.ending.completed and not has_failure and not log.findings_of_checks(Check.PASS_CRITERION):
         return [Finding(Outcome.INCONCLUSIVE, Check.ENDED)]
     return []
 
@@ -339,11 +336,11 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
     return findings
 
 
-def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool) -> list[Finding]:
+def _unmet_criteria_findings(criteria: list[PassCriterion], *, is_alone: bool) -> list[Finding]:
     """Returns a finding for each pass criterion that the run has not met, such as a minimum number of successes.
 
-    If `with_advice` is true, the findings include hints on how to meet the criteria, and each hint appears only once.
-    The caller turns hints off if the run has other findings, because those probably explain the unmet criteria.
+    Other findings probably explain the unmet criteria. Only without any (`is_alone`) do these get advice, and may the
+    store be suspected.
     """
     findings = []
     advice_given = set()
@@ -351,10 +348,16 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
         if criterion.met:
             continue
         evidence = f"required {criterion.required}, observed {criterion.observed}"
-        if with_advice and criterion.advice and criterion.advice not in advice_given:
+        if is_alone and criterion.advice and criterion.advice not in advice_given:
             evidence += f"; {criterion.advice}"
             advice_given.add(criterion.advice)
-        findings.append(Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=criterion.name, evidence=evidence))
+        if criterion.failure and is_alone:
+            evidence = f"{criterion.name}: {evidence}"
+            findings.append(Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, criterion.failure, evidence=evidence))
+        else:
+            findings.append(
+                Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=criterion.name, evidence=evidence)
+            )
     return findings
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from splitbrain.checker import Verdict
@@ -10,9 +9,10 @@ from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.durability import describe_untested_durability
-from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
+from splitbrain.harness.analysis.oddities import describe_oddities
 from splitbrain.harness.analysis.outages import describe_outages
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
+from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
@@ -20,7 +20,6 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
-from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.faults.storage.write_faults import is_write_fault, names_write_fault
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.record.fault_history import list_started_faults
@@ -33,13 +32,13 @@ def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
     return [*describe_outages(log), *log.caveats, *_describe_clock_steps(log)]
 
 
-def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[str]:
+def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDetector) -> list[str]:
     caveats = [*list_caveats_for_any_outcome(log), *_describe_unread_roles(log), *_describe_missing_faults(log)]
     caveats += _describe_unfinished_moves(log)
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)
     caveats += describe_untested_durability(log)
-    caveats += _describe_failing_operations(log)
+    caveats += describe_oddities(log, slumps)
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))
@@ -87,18 +86,6 @@ def _describe_unread_replicas(log: RunLog) -> Iterator[str]:
         nodes = [node for node in nodes if node in log.nodes.refused_starts]
     if log.final.readers and (description := describe_unread_nodes(log, nodes)):
         yield f"not tested: what each node holds at the end, since {description}"
-
-
-def _describe_failing_operations(log: RunLog) -> Iterator[str]:
-    heals = (step for step in log.faults.steps if step.phase == FaultPhase.HEALED)
-    heal_ns = max((step.at for step in heals if not is_final_restart(log.fault_by_id(step.fault))), default=0)
-    failures = Counter((op.workload, op.f) for op in log.operations.failed if op.at_ns > heal_ns)
-    succeeded = {
-        (workload, f) for at_ns, workload, f, type_ in log.operations.completions if type_ == "ok" and at_ns > heal_ns
-    }
-    for (workload, f), count in failures.items():
-        if count >= MIN_FAILED_UPDATES and (workload, f) not in succeeded:
-            yield f"{workload}: no {f} succeeded after the last fault, and {count} failed"
 
 
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:

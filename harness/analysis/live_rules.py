@@ -3,16 +3,21 @@
 They decide only how a run continues. Its verdict comes later, from the recorded facts alone.
 """
 
+from splitbrain.harness.analysis.late_recoveries import has_recovered_late
 from splitbrain.harness.analysis.pass_criteria import (
     PassCriterion,
     check_enough_ops_succeeded_before_faults,
     find_criteria_needing_longer_run,
     has_missing_aimed_fault,
 )
+from splitbrain.harness.analysis.slumps import Slump, SlumpDetector
 
 __all__ = [
     "PassCriterion",
+    "Slump",
+    "SlumpDetector",
     "check_enough_ops_succeeded_before_faults",
     "find_criteria_needing_longer_run",
     "has_missing_aimed_fault",
+    "has_recovered_late",
 ]

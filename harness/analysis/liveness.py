@@ -1,39 +1,58 @@
-"""Decides whether the store has violated liveness when reads or updates fail at the end of a run.
+"""Judges whether a store serves again after its faults. What worked before must work again.
 
-The store is blamed only if every other cause is ruled out:
+The store gets the *recovery timeout* from each restart or heal, while no other fault is in force, and whether or not a
+port is open (`harness/record/calm_periods.py`). At the end of a run it also gets the overtime, which tells slow
+recovery from none. The first row that applies names the failure, since it explains those below it:
 
-- Every fault is confirmed as healed.
-- No node has died by itself.
-- The infrastructure has worked, and the harness has not stalled.
-- The adapter works: the same operations have succeeded before, and do not raise programming errors now.
+| signature | the store |
+|---|---|
+| `liveness/responses/ERROR` | sends responses that the adapter cannot read, or the adapter is wrong |
+| `liveness/reads` | serves no final read of some key, or at some node |
+| `liveness/updates` | serves no update of some workload |
+| `liveness/node/reads`, `liveness/node/updates` | has a node that stays in a slump (`slumps.py`) |
+| `liveness/operation/KIND` | stays in a slump with one kind of operation |
+| `liveness/key` | has a key that stays stuck |
+| `liveness/down` | has a member that is down, although no client has missed it |
+| `liveness/recovery/FAULT` | did not undo a fault, such as the removal of a member |
+| `liveness/slow` | recovered, but too late |
+
+Such a failure is a violation only if there is no *doubt*, and otherwise unexplained. These are doubts:
+
+- The request has never worked, or the adapter raises. The adapter may have a wrong path or password.
+- The store answers, but more slowly. No guarantee limits latency.
+- It has missed only the default timeout, which nobody has promised.
+- This machine has stalled, or the end of some fault was not confirmed.
+
+Only evidence sets a failure aside: a node has damaged files, its exits keep it down and are reported themselves, or a
+measured stall or load of this machine accounts for the time (`slowdowns.py`). The run then passes with a caveat, or
+misses a pass criterion.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
 
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE
 from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
+from splitbrain.harness.analysis.late_recoveries import list_late_recoveries, list_unconfirmed_recoveries
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
-from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
-from splitbrain.harness.analysis.recovery import (
-    ADVICE_RECOVERY_TIMEOUT,
-    find_slow_recoveries,
-    is_normal_rejection,
-    list_proving_updates,
-)
+from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
+from splitbrain.harness.analysis.slumps import Share, Slump, SlumpDetector, is_slowness
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.answers import has_read_succeeded, is_normal_rejection, list_proving_updates
+from splitbrain.harness.record.calm_periods import find_exiting_nodes, has_fault_in_force
 from splitbrain.harness.record.client_errors import FailedOperation, list_most_frequent_errors
-from splitbrain.harness.record.fault_history import list_started_faults
+from splitbrain.harness.record.fault_history import describe_fault_with_actual_target, phases_reached_by_each_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
-from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -42,66 +61,78 @@ FIRST_START_RULE = "first-start"
 SLOW_RULE = "slow"
 # Fewer failures could be bad luck, such as transactions that conflict.
 MIN_FAILED_UPDATES = 10
+# The last request of a wait is sent a little before its end.
+MIN_WAITED_SHARE = 0.8
+NO_PROBE = (
+    "after the final restart, reads did not return their earlier results in time",
+    "the store may have waited for an update; add the workload register or append, which can send one",
+)
 
 
-def check_liveness(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
-    """Returns the findings about the worst of these: missing reads, missing updates and slow recovery."""
-    if log.nodes.abandoned:  # The other nodes may need them, and have not had the whole recovery timeout.
+def check_liveness(log: RunLog, slumps: SlumpDetector, exited_nodes: Collection[str]) -> list[Finding]:
+    """The exits of `exited_nodes` are failures of their own."""
+    if log.ending.interrupted or log.has_node_failure or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
         return []
-    if log.final.unread_keys or log.final.unresponsive_nodes:
-        return _check_missing_reads(log, exited_nodes)
-    if log.recovery.stuck_workloads:
-        return _check_missing_updates(log, log.recovery.stuck_workloads)
-    slow = find_slow_recoveries(log)
-    if slow and log.recovery.declared_timeout_seconds and _had_fair_chance_to_recover(log):
-        operations, late_ns = max(slow.items(), key=lambda item: item[1])
-        lines = [
-            f"the store recovered, but {operations} failed for at least {late_ns / SECOND:.1f} s after the faults",
-            f"its adapter allows {log.max_outage_ns / SECOND:g} s; {ADVICE_RECOVERY_TIMEOUT}",
-        ]
-        return [Finding(Outcome.VIOLATION, Check.LIVENESS, SLOW_RULE, evidence="\n".join(lines))]
+    if recorded := log.findings_of_checks(Check.LIVENESS):  # Release 1.2 has stored these in place of their facts.
+        return recorded
+    if stuck := log.recovery.stuck_step:
+        return [Finding(Outcome.VIOLATION, Check.LIVENESS, stuck[0], evidence=stuck[1])]
+    if failure := log.operations.adapter_failure:
+        workload, f, error = failure
+        has_worked = any(each[1:] == (workload, f, "ok") for each in log.operations.completions)
+        return [_make_adapter_finding(f"{f} operations", error, has_worked=has_worked)]
+    # The other nodes may need the abandoned ones, and have not had the whole recovery timeout.
+    if not log.ending.completed or log.nodes.abandoned:
+        return []
+    down = find_nodes_down_by_exits(log).intersection(exited_nodes)
+    for findings in (
+        _check_final_reads(log, slumps, down),
+        _check_final_updates(log),
+        _check_slumps(log, slumps, down),
+        _check_stuck_keys(log, slumps),
+        _check_members(log, down),
+        _check_heals(log, down),
+        _check_delays(log, slumps, down),
+    ):
+        if found := list(findings):
+            return found
     return []
 
 
-def check_down_members(log: RunLog, exited_nodes: set[str]) -> Iterator[Finding]:
-    """Prevents a pass if a member is down, although the final reads have succeeded."""
-    reported = exited_nodes | {node for _, node in log.final.unresponsive_nodes}
-    for node in sorted(set(log.nodes.down) - reported):
-        lines = [f"{node} is still down at the end of the run"]
-        if crash_count := sum(crash.node == node for crash in log.nodes.excused_crashes):
-            lines.append(f"it has exited {format_count(crash_count, 'time')}; see its log in nodes/{node}/")
-        if node in find_corrupted_nodes(log):
-            yield make_finding_for_corrupted_node(node, lines)
-        else:
-            evidence = "\n".join([*lines, ADVICE_RECOVERY_TIMEOUT])
-            yield Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
+def find_nodes_down_by_exits(log: RunLog) -> set[str]:
+    """An exit explains an outage only while its node is down, and not if the node has started and then hangs."""
+    absent = {*log.nodes.down, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
+    return absent & find_exiting_nodes(log, _find_end_ns(log))
 
 
-def _check_missing_updates(log: RunLog, workloads: list[str]) -> list[Finding]:
-    """Returns a violation if the store is provably to blame. Otherwise a coverage requirement prevents a pass."""
-    # A store may turn read-only to protect damaged files.
-    if not _had_fair_chance_to_recover(log) or find_corrupted_nodes(log):
-        return []
-    if log.plan.cluster == EXTERNAL_CLUSTER and not log.faults.steps:  # It may be full, or have other users.
-        return []
-    counts = {name: _count_failed_final_updates(log, name) for name in workloads if name in log.recovery.last_update_ns}
-    proved = {name: count for name, count in counts.items() if count >= MIN_FAILED_UPDATES}
-    if not proved:
-        return []
-    lines = [
-        f"{_describe_end(log)}, reads succeeded, but updates of {join_with_and(list(proved))} kept failing",
-        f"{sum(proved.values())} updates failed",
-        _describe_wait(log, "updates"),
-    ]
-    return [Finding(Outcome.VIOLATION, Check.LIVENESS, "updates", evidence="\n".join(lines))]
+def _find_end_ns(log: RunLog) -> int:
+    return max((at_ns for at_ns, *_ in log.operations.completions[-1:]), default=0)
 
 
-def _count_failed_final_updates(log: RunLog, name: str) -> int:
-    kinds = list_proving_updates(WORKLOADS[name])
-    failed = [
-        op for op in log.operations.failed if op.workload == name and op.f in kinds and op.at_ns > log.recovery.start_ns
-    ]
-    return sum(not op.adapter_error and not is_normal_rejection(WORKLOADS[name], op.attempts) for op in failed)
+def _judge(log: RunLog, rule: str, lines: Sequence[str], doubt: str | None = None, **fields: str) -> Finding:
+    doubt = doubt or _find_general_doubt(log)
+    outcome = Outcome.INCONCLUSIVE if doubt else Outcome.VIOLATION
+    evidence = "\n".join([*lines, f"this is no violation, since {doubt}"] if doubt else lines)
+    return replace(Finding(outcome, Check.LIVENESS, rule, evidence=evidence), **fields)
+
+
+def _find_general_doubt(log: RunLog) -> str | None:
+    if has_stalled(log):
+        return f"this machine stalled for {log.machine.worst_stall_ns / SECOND:.0f} s during the run"
+    if has_fault_in_force(log):
+        return "a fault was still in force"
+    awaiting_ports = {recovery.fault.id for recovery in list_unconfirmed_recoveries(log) if recovery.awaits_ports}
+    for fault, phases in phases_reached_by_each_fault(log).items():
+        if FaultPhase.HEALED in phases and FaultPhase.HEAL_CONFIRMED not in phases and fault not in awaiting_ports:
+            return f"the end of {fault} was not confirmed"
+    return None
+
+
+def _is_set_aside(log: RunLog, start_ns: int) -> bool:
+    """Returns whether a failure that has lasted from `start_ns` to the end says nothing about the store."""
+    if any(step.phase == FaultPhase.HEAL_FAILED for step in log.faults.steps):
+        return True
+    return has_stalled(log) and explain_delay(log, start_ns, _find_end_ns(log), log.max_outage_ns) is not None
 
 
 def _describe_end(log: RunLog) -> str:
@@ -113,98 +144,69 @@ def _describe_wait(log: RunLog, operations: str) -> str:
     return f"{wait}; {ADVICE_RECOVERY_TIMEOUT}" if log.capabilities.runs_adapter_code else wait
 
 
-def _check_missing_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
-    """Returns findings for the reads at the end of the run that got no response.
-
-    The nodes in `exited_nodes` have already been reported for exiting, so they are not reported again for failing to
-    respond.
-    """
-    if log.final.adapter_error is not None:
-        evidence = (
-            f"final reads keep raising {log.final.adapter_error}, so either the adapter is wrong or the store has not"
-            f" recovered. {PROGRAMMING_ERROR_ADVICE}"
-        )
-        return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
-    unresponsive = {node for _, node in log.final.unresponsive_nodes}
-    corrupted = find_corrupted_nodes(log)
-    # A node whose disk was corrupted on purpose is allowed to stop responding, but the other nodes must still serve
-    # every key. So the corruption is no excuse if some keys could not be read from any node (`unread_keys`).
-    is_more_than_corruption = bool(log.final.unread_keys and unresponsive & corrupted)
-    if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
-        return [
-            make_finding_for_corrupted_node(node, [f"{node} runs, but does not serve"])
-            for node in sorted(unresponsive - exited_nodes)
-        ]
-    workloads = {workload for workload, _ in log.final.unresponsive_nodes} or log.plan.workloads
-    is_proved = _had_fair_chance_to_recover(log) and has_read_succeeded(log, workloads)
-    if errors := list_errors_of_unresponsive_nodes(log):
-        return [_finding_with_logged_error(log, errors, is_proved=is_proved)]
-    if is_proved:
-        node = "" if log.final.unread_keys else min(unresponsive - exited_nodes - corrupted)
-        return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", node=node, evidence=_describe_missing_reads(log))]
-    # The reads at the end of the run have failed, but the store is not provably to blame. So report no violation. The
-    # run still cannot pass without those reads, and will end as inconclusive.
-    return []
-
-
-def _finding_with_logged_error(log: RunLog, errors: list[tuple[str, str]], *, is_proved: bool) -> Finding:
-    """Returns a finding for a node that is running but unresponsive, with the likely cause quoted from its log."""
-    node, error = min(errors, key=lambda each: is_routine_warning(each[1]))
-    label = "it has logged" if is_routine_warning(error) else "its first error"
-    evidence = f"{node} runs, but does not serve\n{label}: {ANSI_COLOUR_CODE.sub('', error)}"
-    if not is_proved:
-        return Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, node=node, evidence=evidence)
-    evidence += f"\n{_describe_missing_reads(log)}"
-    part = "" if is_routine_warning(error) else compute_error_signatures(error).current
-    first = compute_error_signatures(errors[0][1])  # Earlier releases named it after that, routine or not.
-    earlier = first.earlier if first.current == part else first.current
+def _make_adapter_finding(operations: str, error: str, *, has_worked: bool) -> Finding:
+    if has_worked:
+        text = f"{operations} keep raising {error}, so either the adapter is wrong or the store's responses are"
+    else:
+        text = f"the adapter is wrong: {operations} keep raising {error}"
+    name = error.partition(":")[0]
     return Finding(
-        Outcome.VIOLATION, Check.LIVENESS, "reads", part, node=node, evidence=evidence, earlier_error=earlier
+        Outcome.INFRASTRUCTURE, Check.LIVENESS, "responses", name, evidence=f"{text}. {PROGRAMMING_ERROR_ADVICE}"
     )
 
 
-def has_read_succeeded(log: RunLog, workloads: Collection[str]) -> bool:
-    """Returns whether the adapter has shown during the run that it can read from the store.
-
-    If no read has ever succeeded, the store may be fine: the adapter may have a wrong path or password.
-    """
-    if not log.capabilities.runs_adapter_code:
-        return True
-    succeeded = {(workload, f) for _, workload, f, type_ in log.operations.completions if type_ == "ok"}
-    for workload in workloads:
-        final_read = WORKLOADS[workload].final
-        if (workload, final_read) in succeeded:
-            return True
-        # Some workloads read only at the very end of the run, so they have no earlier read to show that the adapter
-        # works. For those workloads, accept any successful operation as proof.
-        if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
-            return True
-    return False
+# --- What never came back ---
 
 
-def _had_fair_chance_to_recover(log: RunLog) -> bool:
-    """Returns whether the store had every chance to recover, so that it can be blamed for not responding.
+def _check_final_reads(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
+    final = log.final
+    unresponsive, corrupted = {node for _, node in final.unresponsive_nodes}, find_corrupted_nodes(log)
+    if not unresponsive and not final.unread_keys:
+        return
+    workloads = {workload for workload, _ in final.unresponsive_nodes} or log.plan.workloads
+    has_worked = has_read_succeeded(log, workloads)
+    if final.adapter_error is not None:
+        yield _make_adapter_finding("final reads", final.adapter_error, has_worked=has_worked)
+        return
+    silent = unresponsive - corrupted - set(down)
+    # A node with damaged files may stop responding, but the other nodes must still serve every key.
+    if unresponsive and not silent and not (final.unread_keys and unresponsive & corrupted):
+        for node in sorted(unresponsive - set(down)):
+            yield make_finding_for_corrupted_node(node, [f"{node} runs, but does not serve"])
+        return
+    if _is_set_aside(log, log.recovery.start_ns):
+        return
+    # Some workloads read only at the end. Then the load must have stopped working too.
+    has_stopped = any(slump.goes_on for slump in slumps.list_open_slumps())
+    doubt = None if has_worked or has_stopped else "such a read has never succeeded"
+    lines = _describe_missing_reads(log)
+    errors = list_errors_of_unresponsive_nodes(log)
+    if not errors:
+        yield _judge(log, "reads", lines, doubt, node="" if final.unread_keys else min(silent))
+        return
+    node, error = min(errors, key=lambda each: is_routine_warning(each[1]))
+    label = "it has logged" if is_routine_warning(error) else "its first error"
+    lines[:0] = [f"{node} runs, but does not serve", f"{label}: {ANSI_COLOUR_CODE.sub('', error)}"]
+    part = "" if is_routine_warning(error) else compute_error_signatures(error).current
+    first = compute_error_signatures(errors[0][1])  # Earlier releases named it after that, routine or not.
+    earlier = first.earlier if first.current == part else first.current
+    yield _judge(log, "reads", lines, doubt, part=part, node=node, earlier_error=earlier)
 
-    The run must have completed, with all faults healed. There must have been no node failure, no infrastructure error,
-    and no long stall of the harness.
-    """
-    if not log.ending.completed or log.ending.interrupted or log.has_node_failure:
-        return False
-    if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS:
-        return False
-    healed = {step.fault for step in log.faults.steps if step.phase == FaultPhase.HEAL_CONFIRMED}
-    return all(fault.id in healed for fault in list_started_faults(log))
 
-
-def _describe_missing_reads(log: RunLog) -> str:
+def _describe_missing_reads(log: RunLog) -> list[str]:
     if unread := log.final.unread_keys:
         detail = f"{len(unread)} of {format_count(log.final.read_count, 'final read')} failed (first key: {unread[0]})"
     else:
         detail = " and ".join(f"{node} served no read of {workload}" for workload, node in log.final.unresponsive_nodes)
-    headline = f"{_describe_end(log)}, {detail}, though this machine itself did not stall"
+    headline = f"{_describe_end(log)}, {detail}"
+    if not has_stalled(log):
+        headline += ", though this machine itself did not stall"
     errors = list_most_frequent_errors(_iter_failed_final_reads(log))
-    quotes = [f"the most frequent error: {error.message}" for error in errors[:1]]
-    return "\n".join([headline, *quotes, _describe_wait(log, "reads")])
+    return [
+        headline,
+        *(f"the most frequent error: {error.message}" for error in errors[:1]),
+        _describe_wait(log, "reads"),
+    ]
 
 
 def _iter_failed_final_reads(log: RunLog) -> Iterator[FailedOperation]:
@@ -214,3 +216,149 @@ def _iter_failed_final_reads(log: RunLog) -> Iterator[FailedOperation]:
             nodes = {node for workload, node in log.final.unresponsive_nodes if workload == op.workload}
             attempts = tuple(attempt for attempt in op.attempts if log.final.unread_keys or attempt.node in nodes)
             yield replace(op, attempts=attempts)
+
+
+def _check_final_updates(log: RunLog) -> Iterator[Finding]:
+    stuck = log.recovery.stuck_workloads
+    # A store may turn read-only to protect damaged files.
+    if not stuck or find_corrupted_nodes(log) or _is_set_aside(log, log.recovery.start_ns):
+        return
+    failed = {name: _list_failed_final_updates(log, name) for name in stuck}
+    counts = {name: sum(not op.adapter_error for op in ops) for name, ops in failed.items()}
+    proved = [name for name in stuck if counts[name] >= MIN_FAILED_UPDATES and name in log.recovery.last_update_ns]
+    if not any(failed.values()):
+        return
+    doubt = None
+    if not proved:
+        doubt = "they have never worked, too few were sent, or the adapter raised; see the client errors"
+    lines = [
+        f"{_describe_end(log)}, reads succeeded, but updates of {join_with_and(proved or stuck)} kept failing",
+        f"{sum(len(failed[name]) for name in proved or stuck)} updates failed",
+        _describe_wait(log, "updates"),
+    ]
+    yield _judge(log, "updates", lines, doubt or _doubt_external_cluster(log))
+
+
+def _list_failed_final_updates(log: RunLog, name: str) -> list[FailedOperation]:
+    kinds = list_proving_updates(WORKLOADS[name])
+    return [
+        op
+        for op in log.operations.failed
+        if op.workload == name and op.f in kinds and op.at_ns > log.recovery.start_ns
+        if not is_normal_rejection(WORKLOADS[name], op.attempts)
+    ]
+
+
+def _doubt_external_cluster(log: RunLog) -> str | None:
+    is_untouched = log.plan.cluster == EXTERNAL_CLUSTER and not log.faults.steps
+    return "an external cluster may be full, or have other users" if is_untouched else None
+
+
+def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
+    lasting = [] if down else [slump for slump in slumps.list_open_slumps() if _has_lasted(log, slump)]
+    # If all nodes are in a slump, the kind of operation is what has failed.
+    node_counts = Counter(slump.service.operations for slump in lasting if slump.service.node)
+    at_nodes = [
+        slump for slump in lasting if 0 < node_counts[slump.service.operations] < len(log.plan.topology.client_nodes)
+    ]
+    chosen = at_nodes or [slump for slump in lasting if not slump.service.node] or lasting
+    if not chosen:
+        return
+    slump = min(chosen, key=lambda each: (Share.of(each.replies).fraction > 0, each.service))
+    (operations, node), start_ns = slump.service, max(slump.replies[0].invoked_ns, log.last_heal_ns)
+    replies = [reply for reply in slump.replies if reply.invoked_ns >= start_ns]
+    share, end_ns = Share.of(replies), replies[-1].invoked_ns
+    is_only_slower = is_slowness(replies)
+    if _is_set_aside(log, start_ns) or (is_only_slower and explain_timeouts(log, start_ns, end_ns)):
+        return
+    error = Counter(reply.error for reply in replies if reply.error).most_common(1)[0][0]
+    count = f"{share.answered} of {share.total} {operations}"
+    lines = [
+        f"{_describe_end(log)}, {f'{node} answered {count}' if node else f'{count} operations were answered'}",
+        f"before, {slump.usual.answered} of {slump.usual.total} were{', and all nodes served at once' if node else ''}",
+        f"the most frequent error: {error}",
+        f"that went on from {start_ns / SECOND:.1f} s to {end_ns / SECOND:.1f} s; {ADVICE_RECOVERY_TIMEOUT}",
+    ]
+    doubt = "the store may only have become slower" if is_only_slower else _doubt_failures(log, start_ns, end_ns)
+    rule, part = ("node", operations) if node else ("operation", operations.partition(" ")[2])
+    yield _judge(log, rule, lines, doubt, part=part, node=node)
+
+
+def _has_lasted(log: RunLog, slump: Slump) -> bool:
+    deadline_ns = max(slump.replies[0].invoked_ns, log.last_heal_ns) + log.max_outage_ns
+    late = Share.of([reply for reply in slump.replies if reply.invoked_ns > deadline_ns])
+    return slump.goes_on and late.is_below(slump.usual)
+
+
+def _doubt_failures(log: RunLog, start_ns: int, end_ns: int) -> str | None:
+    failed = [op for op in log.operations.failed if op.at_ns >= start_ns]
+    if 2 * sum(bool(op.adapter_error) for op in failed) > len(failed):
+        return "the adapter raised programming errors; see the client errors"
+    if not log.recovery.declared_timeout_seconds and end_ns - start_ns < MIN_WAITED_SHARE * log.longest_wait_ns:
+        return "the load ended before the overtime"
+    return _doubt_external_cluster(log)
+
+
+def _check_stuck_keys(log: RunLog, slumps: SlumpDetector) -> Iterator[Finding]:
+    for streak in [] if find_corrupted_nodes(log) else slumps.list_stuck_keys():
+        failures = [(at_ns, error) for at_ns, error in streak.failures if at_ns >= log.last_heal_ns]
+        if len(failures) < MIN_FAILED_UPDATES or failures[-1][0] - failures[0][0] <= log.max_outage_ns:
+            continue
+        start_ns, end_ns = failures[0][0], failures[-1][0]
+        if _is_set_aside(log, start_ns):
+            continue
+        lines = [
+            f"{_describe_end(log)}, key {streak.key} of {streak.workload} could not be updated",
+            f"its last {len(streak.failures)} updates failed, while {streak.others.answered} of other keys succeeded",
+            f"the most frequent error: {Counter(error for _, error in failures).most_common(1)[0][0]}",
+            f"that went on from {start_ns / SECOND:.1f} s to {end_ns / SECOND:.1f} s; {ADVICE_RECOVERY_TIMEOUT}",
+        ]
+        doubt = _doubt_failures(log, start_ns, end_ns) if streak.has_worked else "no update of that key has ever worked"
+        yield _judge(log, "key", lines, doubt, key=streak.key)
+        return
+
+
+def _check_members(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
+    for node in sorted(set(log.nodes.down) - set(down)):
+        lines = [f"{node} is still down at the end of the run"]
+        if exit_count := sum(each.event.node == node for each in log.nodes.recorded_exits):
+            lines.append(f"it has exited {format_count(exit_count, 'time')}; see its log in nodes/{node}/")
+        if node in find_corrupted_nodes(log):
+            yield make_finding_for_corrupted_node(node, lines)
+        else:
+            yield _judge(log, "down", [*lines, ADVICE_RECOVERY_TIMEOUT], "no client has missed it", node=node)
+    if log.recovery.has_lacked_probe:
+        yield Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "restart", evidence="\n".join(NO_PROBE))
+
+
+def _check_heals(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
+    if down or find_corrupted_nodes(log):  # Every node takes part in a change of members.
+        return
+    for recovery in list_unconfirmed_recoveries(log):
+        if not recovery.awaits_ports and recovery.was_fair:
+            fault = recovery.fault
+            lines = [
+                f"the cluster did not recover from {fault.id} ({describe_fault_with_actual_target(log, fault)})",
+                *filter(None, [recovery.reason]),
+                f"Splitbrain waited {recovery.calm_ns / SECOND:.0f} s; {ADVICE_RECOVERY_TIMEOUT}",
+            ]
+            yield Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "recovery", fault.family, evidence="\n".join(lines))
+            return
+
+
+# --- What came back too late ---
+
+
+def _check_delays(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
+    delays = [delay for delay in list_late_recoveries(log, slumps) if not delay.excuse]
+    if not delays or down:
+        return
+    delay = max(delays, key=lambda each: each.length_ns)
+    is_promised = bool(log.recovery.declared_timeout_seconds) and delay.length_ns > log.max_outage_ns
+    limit = "its adapter allows" if log.recovery.declared_timeout_seconds else "the default timeout is"
+    lines = [
+        f"the store recovered, but {delay.describe()}",
+        f"{limit} {log.max_outage_ns / SECOND:.3g} s; {ADVICE_RECOVERY_TIMEOUT}",
+    ]
+    doubt = _doubt_external_cluster(log) if is_promised else "the adapter promises no shorter time"
+    yield _judge(log, SLOW_RULE, lines, doubt, node=delay.node)

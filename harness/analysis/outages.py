@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
-from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, is_normal_rejection, list_proving_updates
+from splitbrain.harness.analysis.slowdowns import has_stalled
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.answers import is_normal_rejection, list_proving_updates
 from splitbrain.harness.record.fault_history import list_started_faults
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
-from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.record.sick_periods import SickPeriod, compute_client_margin_ns, list_outages
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -64,7 +64,7 @@ def list_tolerated_outages(log: RunLog) -> list[SickPeriod]:
 
 
 def find_doubt(log: RunLog, outage: SickPeriod) -> str | None:
-    if log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+    if has_stalled(log):
         return f"this machine stalled for {log.machine.worst_stall_ns / SECOND:.0f} s during the run"
     if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
         return "the run had an infrastructure error"

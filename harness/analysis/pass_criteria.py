@@ -16,7 +16,11 @@ So their criteria are weaker, as are those of a schedule file that leaves no tim
 - At least one fault took effect, and so did each fault for which the user named a target.
 - The cluster recovered from every fault that started.
 
-In every run, reads and updates must succeed again after the last fault, within the recovery timeout.
+In every run, reads and updates must succeed again after the last fault. `liveness.py` judges why they did not.
+
+Usually a criterion is missed because Splitbrain sent too little, or because a fault had no effect. If the store has
+refused most requests before any fault, or has kept an absent leader although it had time to replace it, the criterion
+is an unexplained failure instead.
 
 The harness extends a run if more time could meet a missing criterion (`find_criteria_needing_longer_run`). The criteria
 stay the same, so extending a run never lowers the bar.
@@ -26,7 +30,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -35,7 +39,7 @@ from splitbrain.harness.analysis.custom_fault_outcomes import (
     find_interrupted_custom_faults,
 )
 from splitbrain.harness.analysis.missed_places import explain_missed_places
-from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT, find_slow_recoveries
+from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
@@ -48,13 +52,15 @@ from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
+from splitbrain.harness.record.calm_periods import measure_calm_ns
+from splitbrain.harness.record.client_errors import FailedOperation
 from splitbrain.harness.record.failover import find_leader_isolation_period, isolates_leader
 from splitbrain.harness.record.fault_history import (
     describe_fault_with_actual_target,
     list_started_faults,
     phases_reached_by_each_fault,
 )
-from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.record.sick_periods import list_outages, measure_sick_ns
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -75,9 +81,6 @@ MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
 # The time limit for replacing a killed leader, counted from the killed node's restart. The limit is scaled up if the
 # adapter declares the store to be slow.
 ELECTION_GRACE_NS = 3 * SECOND
-# The longest tolerated stall of the harness itself. A longer stall means that the test machine is overloaded, so the
-# store is not blamed for responding too late.
-MAX_HARNESS_STALL_NS = 2 * SECOND
 MAX_NAMED_KEYS = 5
 BEFORE_RUN_NS = -1
 STORED_PLACES_CRITERION = "holds at the scenario's places"
@@ -101,6 +104,7 @@ class PassCriterion(msgspec.Struct, frozen=True):
     observed: str = msgspec.field(name="seen")
     met: bool
     advice: str = ""  # The user sees this advice if the criterion was not met.
+    failure: str = ""  # the rule of liveness, if the store may be why the criterion was not met
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
@@ -182,8 +186,8 @@ def check_enough_ops_succeeded_before_faults(log: RunLog) -> list[PassCriterion]
     return [criterion for criterion in _baseline_load_criteria(log) if not criterion.met]
 
 
-def _minimum_count_criterion(name: str, minimum: int, count: int, advice: str = "") -> PassCriterion:
-    return PassCriterion(name, f"at least {minimum}", str(count), met=count >= minimum, advice=advice)
+def _minimum_count_criterion(name: str, minimum: int, count: int, advice: str = "", failure: str = "") -> PassCriterion:
+    return PassCriterion(name, f"at least {minimum}", str(count), count >= minimum, advice, failure)
 
 
 # --- Criteria for faults ---
@@ -330,7 +334,9 @@ def _workload_success_criteria(log: RunLog) -> Iterator[PassCriterion]:
     """
     successes = Counter(workload for _, workload, _, type_ in log.operations.completions if type_ == "ok")
     for workload in dict.fromkeys(workload for workload, _ in log.operation_kinds):
-        yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload])
+        failed = [op for op in log.operations.failed if op.workload == workload] if not successes[workload] else []
+        failure = _suspect_refusals(log, failed, len(failed))
+        yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload], failure=failure)
 
 
 def _load_criteria(log: RunLog) -> list[PassCriterion]:
@@ -345,11 +351,13 @@ def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
     successes = _count_successes(log, BEFORE_RUN_NS, log.times.baseline_end_ns)
     criteria = []
     for kind in log.operation_kinds:
-        advice = ""
+        advice = failure = ""
         if successes[kind] < MIN_SUCCESSES_PER_KIND:
             advice = _advise_on_load(log, kind, BEFORE_RUN_NS, log.times.baseline_end_ns)
+            failed = _list_failures(log, kind, BEFORE_RUN_NS, log.times.baseline_end_ns)
+            failure = _suspect_refusals(log, failed, successes[kind] + len(failed))
         name = f"{_format_operation_kind(kind)} operations answered before the faults"
-        criteria.append(_minimum_count_criterion(name, MIN_SUCCESSES_PER_KIND, successes[kind], advice))
+        criteria.append(_minimum_count_criterion(name, MIN_SUCCESSES_PER_KIND, successes[kind], advice, failure))
     return criteria
 
 
@@ -427,6 +435,22 @@ def _format_operation_kind(kind: OperationKind) -> str:
     return f if workload == f else f"{workload} {f}"
 
 
+def _list_failures(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> list[FailedOperation]:
+    return [
+        op
+        for op in log.operations.failed
+        if (op.workload, op.f) == kind and after_ns < op.at_ns <= until_ns and not op.succeeded_later
+    ]
+
+
+def _suspect_refusals(log: RunLog, failed: Sequence[FailedOperation], request_count: int) -> str:
+    """Returns the failure if enough requests were sent, but most failed, and not just for a busy machine."""
+    if len(failed) < MIN_SUCCESSES_PER_KIND or 2 * len(failed) <= request_count:
+        return ""
+    is_slow = 2 * sum(op.timed_out for op in failed) > len(failed)
+    return "" if is_slow and explain_timeouts(log, 0, failed[-1].at_ns) else "load"
+
+
 def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> str:
     """Returns advice on changing the client load, so that an operation such as "register read" succeeds more often.
 
@@ -437,11 +461,7 @@ def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: i
     completed_count = sum(
         (workload, f) == kind and after_ns < end_ns <= until_ns for end_ns, workload, f, _ in log.operations.completions
     )
-    failed = [
-        op
-        for op in log.operations.failed
-        if (op.workload, op.f) == kind and after_ns < op.at_ns <= until_ns and not op.succeeded_later
-    ]
+    failed = _list_failures(log, kind, after_ns, until_ns)
     if 2 * len(failed) <= completed_count:
         return ADVICE_MORE_OPERATIONS
     # If most failures before the first fault were timeouts, the store is overloaded. Later timeouts may be due to
@@ -505,14 +525,6 @@ def _recovery_criteria(log: RunLog) -> Iterator[PassCriterion]:
             observed = f"none of {join_with_and(stuck)} in {recovery.waited_ns['updates'] / SECOND:.0f} s"
         advice = ADVICE_RECOVERY_TIMEOUT if recovery.last_update_ns.keys() >= set(stuck) else "see the client errors"
         yield PassCriterion("updates after the last fault", "1 of each workload", observed, not stuck, advice)
-    for operations, late_ns in find_slow_recoveries(log).items():
-        yield PassCriterion(
-            f"recovery of {operations} in time",
-            f"at most {log.max_outage_ns / SECOND:.3g} s",
-            f"a slow recovery after {late_ns / SECOND:.1f} s",
-            met=False,
-            advice=ADVICE_RECOVERY_TIMEOUT,
-        )
 
 
 def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
@@ -534,7 +546,7 @@ def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
     else:
         observed_nodes = describe_unread_nodes(log, log.plan.topology.client_nodes) or "all answered"
     advice = ""
-    if log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS:
+    if has_stalled(log):
         advice = f"this machine stalled for {log.machine.worst_stall_ns / SECOND:.0f} s: run again when it is less busy"
     return [
         PassCriterion(
@@ -611,7 +623,11 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
         if not election_count and len({node for _, node, _ in log.nodes.elections}) == 1:
             advice = "if the leader of this store never changes, remove `is_leader` from its adapter"
     name = "elections after kills of the leader"
-    return [PassCriterion(name, f"at least {minimum}", observed, met=election_count >= minimum, advice=advice)]
+    return [
+        PassCriterion(
+            name, f"at least {minimum}", observed, election_count >= minimum, advice, _suspect_failover(log, kills)
+        )
+    ]
 
 
 def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
@@ -658,4 +674,18 @@ def _failover_criteria(log: RunLog) -> list[PassCriterion]:
         f"{ADVICE_LONGER_RUN} if the store needs more for that;"
         " if its leader never changes, remove `is_leader` from its adapter"
     )
-    return [PassCriterion(name, "at least 1", f"{count} of {len(absences)} that were", met=count > 0, advice=advice)]
+    observed = f"{count} of {len(absences)} that were"
+    return [PassCriterion(name, "at least 1", observed, count > 0, advice, _suspect_failover(log, log.schedule))]
+
+
+def _suspect_failover(log: RunLog, faults: Iterable[Fault]) -> str:
+    """Returns the failure if one of the faults has kept the leader away long enough, and nobody has replaced it."""
+    allowed_ns = round(ELECTION_GRACE_NS * log.time_scale)
+    for fault in faults:
+        absence, heal = find_leader_isolation_period(fault, log), log.steps_by_phase(fault.id).get(FaultPhase.HEALED)
+        if absence is None or absence.replaced_at_ns is not None or heal is None:
+            continue
+        had_time = measure_calm_ns(log, absence.start_ns, heal.at, without_fault=fault.id) > allowed_ns
+        if had_time and not explain_delay(log, absence.start_ns, heal.at, allowed_ns):
+            return "failover"
+    return ""

@@ -6,8 +6,8 @@ the run with the middle third. The first third is skipped, because caches and lo
 Restarts reset a node's memory, and so could hide a leak. The check therefore also looks at each node's longest-lived
 process, and compares the last third of its lifetime with the middle third.
 
-Growth makes a run inconclusive rather than a violation, because the protocol sets no limit and an allocator may keep
-freed memory. A run with too few measurements is inconclusive too.
+Growth is an unexplained failure rather than a violation, because the protocol sets no limit and an allocator may keep
+freed memory. A run with too few measurements is inconclusive.
 """
 
 from __future__ import annotations
@@ -157,4 +157,5 @@ def _growth_criterion(
     if not has_enough_samples:
         observed = f"too little was measured: {observed}"
     required = f"at most {max_growth:.0%} more in the last third of the {period} than in the second"
-    return PassCriterion(name, required, observed, met=has_enough_samples and is_bounded)
+    failure = "growth" if has_enough_samples else ""
+    return PassCriterion(name, required, observed, met=has_enough_samples and is_bounded, failure=failure)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.analysis.history_findings import correct_responding_nodes
+from splitbrain.harness.analysis.liveness import find_nodes_down_by_exits
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import MARGIN_NS, RunFacts
@@ -36,7 +37,6 @@ def _find_responders(log: RunLog, invocations: set[int]) -> dict[int, str]:
 
 
 def _find_missing_majority(log: RunLog, findings: Sequence[Finding]) -> frozenset[str]:
-    exited = {finding.node for finding in findings if finding.check == Check.EXIT and finding.is_violation}
-    down = exited & {node for _, node in log.final.unresponsive_nodes}
+    down = find_nodes_down_by_exits(log) & {finding.node for finding in findings if finding.check == Check.EXIT}
     groups = [role.nodes for role in log.plan.topology.roles]
     return frozenset(down if any(2 * len(down.intersection(nodes)) >= len(nodes) for nodes in groups) else ())

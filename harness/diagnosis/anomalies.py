@@ -167,7 +167,18 @@ _OF_NODES = (
     ),
     AnomalyType("liveness/outage/hung-disk", "no update succeeded while the leader's disk hung"),
     AnomalyType("liveness/outage/deaf-leader", "no update succeeded while the leader could send but not receive"),
-    AnomalyType("liveness/slow", "the cluster recovered more slowly than its adapter allows", follows_from=("exit",)),
+    AnomalyType("liveness/slow", "the cluster recovered too slowly", follows_from=("exit",)),
+    AnomalyType("liveness/node/reads", "a node kept failing reads that it had served before"),
+    AnomalyType("liveness/node/updates", "a node kept failing updates that it had served before"),
+    AnomalyType("liveness/operation", "one kind of operation kept failing more often than before"),
+    AnomalyType("liveness/key", "a key could no longer be updated"),
+    AnomalyType("liveness/down", "a member stayed down", follows_from=("exit",)),
+    AnomalyType("liveness/recovery", "the cluster did not recover from a fault", follows_from=("exit",)),
+    AnomalyType("liveness/restart", "reads lagged after the final restart"),
+    AnomalyType("liveness/responses", "the adapter could not read the store's responses"),
+    AnomalyType("liveness/load", "most requests failed from the start"),
+    AnomalyType("liveness/failover", "an absent leader was not replaced"),
+    AnomalyType("liveness/growth", "the nodes used more and more memory or disk space"),
     *(
         AnomalyType(f"liveness/{step}", shows_as=("liveness",), follows_from=("exit",))
         for step in ("election", "commit", "converge")
@@ -363,5 +374,6 @@ ANOMALY_TYPES = {
 
 def get_anomaly_type(name: str) -> AnomalyType:
     """Takes a rule, or a signature without its store. A rule of a user's model gets a record with the defaults."""
-    rule = name.partition("/")[0]
-    return ANOMALY_TYPES.get(name) or ANOMALY_TYPES.get(rule) or AnomalyType(rule)
+    rule, _, detail = name.partition("/")
+    step = ANOMALY_TYPES.get(f"{rule}/{detail.partition('/')[0]}") if rule == "liveness" else None
+    return ANOMALY_TYPES.get(name) or step or ANOMALY_TYPES.get(rule) or AnomalyType(rule)

@@ -27,7 +27,7 @@ def separate_symptoms(findings: Sequence[Finding], facts: RunFacts) -> tuple[lis
 
     Together they have the earliest occurrence of each signature, for each workload and explanation.
     """
-    explained = _explain([finding for finding in findings if finding.is_store_failure], facts)
+    explained = _explain([finding for finding in findings if finding.is_failure], facts)
     examples = _choose_examples(explained.get(each, each) for each in findings if each.check == Check.HISTORY)
     others = [finding for finding in findings if finding.check != Check.HISTORY and finding not in explained]
     earliest: dict[tuple[str, str, str], Finding] = {}

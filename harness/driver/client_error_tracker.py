@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE, PersistentErrorDetector
-from splitbrain.harness.cluster import ANY_NODE, ClusterError, Completion
+from splitbrain.harness.adapters.clients.adapter_bugs import PersistentErrorDetector
+from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.record.client_errors import FailedOperation, is_failed_operation
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import Op, is_cas_on_missing_key
+
+
+class PersistentAdapterError(Exception):
+    """Ends the run. The log has the details."""
 
 
 class ErrorTracker:
@@ -23,7 +27,7 @@ class ErrorTracker:
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}
 
     def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:
-        """Records the errors of an operation. Raises `ClusterError` if the adapter keeps raising programming errors."""
+        """Records the errors of an operation. Raises `PersistentAdapterError` if the adapter keeps failing."""
         kind = op.workload, op.f
         if not is_failed_operation(completion):
             self._detector.record_success(kind)
@@ -40,9 +44,8 @@ class ErrorTracker:
             # An adapter that cannot handle a missing key still tests everything else. The verdict has a warning.
             return
         if self._detector.record_error(kind, now_ns, healthy=not self._log.faults.steps):
-            raise ClusterError(
-                f"the adapter is wrong: {op.f} operations keep raising {error}. {PROGRAMMING_ERROR_ADVICE}"
-            )
+            self._log.operations.adapter_failure = op.workload, op.f, error
+            raise PersistentAdapterError
 
     def record_final_read(self, read: Hashable, completion: Completion) -> None:
         """Remembers on which nodes this end-of-run read failed because of a bug in the adapter's code."""

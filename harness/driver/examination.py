@@ -68,7 +68,7 @@ def _read_all_keys(loop: LoopState) -> None:
 def _empty_queues(loop: LoopState) -> None:
     """Empties queues and stacks. Until then, an element that was lost only seems to have been overtaken."""
     workloads = {name for name in loop.plan.workloads if WORKLOADS[name].model in PILE_MODELS}
-    removals = [op for op in loop.load.final_ops() if op.workload in workloads]
+    removals = [op for op in loop.list_final_ops() if op.workload in workloads]
     if not removals or loop.has_unhealed_faults():  # A removal that times out could have taken any element.
         return
     loop.progress.print_message("examining the cluster: taking out the remaining elements")
@@ -105,7 +105,7 @@ def list_examinable_reads(loop: LoopState) -> list[Op]:
     """Returns the final reads that must be right at once, without time to converge or a workload's final phase."""
     return [
         op
-        for op in loop.load.final_ops()
+        for op in loop.list_final_ops()
         if WORKLOADS[op.workload].is_read(op.f, op.value)
         and WORKLOADS[op.workload].final_phase is FinalPhase
         and not may_return_stale_state(op, loop.plan.promises)

@@ -211,7 +211,6 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     if loop.mix:
         loop.mix.set_hot_key(enabled=any(map(wants_hot_key, loop.fault_scheduler.active_faults.values())))
     if step.phase == FaultPhase.HEALED:
-        loop.log.recovery.served.clear()
         make_up_for_outage(loop, loop.log.fault_by_id(step.fault))
     if step.phase in FINAL_PHASES:
         loop.unrecovered_faults.discard(step.fault)

@@ -9,6 +9,7 @@ from splitbrain.harness.driver.examination import list_examinable_reads
 from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.polling import wait_before_retry
+from splitbrain.harness.record.calm_periods import has_fault_in_force
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
@@ -17,7 +18,7 @@ def await_members(loop: LoopState) -> None:
     log = loop.log
     responders = log.final.readers | log.final.redirectors
     log.nodes.down = loop.list_down_nodes(responders)
-    if loop.has_unhealed_faults() or log.nodes.abandoned:
+    if has_fault_in_force(log) or log.nodes.abandoned:
         # The run cannot pass, and that may be what keeps a node down.
         log.nodes.down = [node for node in log.nodes.down if node in log.nodes.failed_starts]
         return

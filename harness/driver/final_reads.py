@@ -7,15 +7,16 @@ from typing import NamedTuple
 
 from splitbrain.harness.adapters.api import LINEARIZABLE, READ_AFTER_WRITE
 from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
-from splitbrain.harness.analysis.liveness import has_read_succeeded
-from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.replica_comparison import ReplicaComparison, select_nodes_to_compare
+from splitbrain.harness.record.answers import has_read_succeeded
+from splitbrain.harness.record.calm_periods import find_exiting_nodes
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -45,7 +46,7 @@ def give_up_if_unavailable(loop: LoopState) -> None:
     if not read_times_ns or read_times_ns[-1] - read_times_ns[0] < log.recovery_timeout_ns:
         return
     # The load may have left out some keys and nodes.
-    reads = [op for op in loop.load.final_ops() if WORKLOADS[op.workload].is_read(op.f, op.value)]
+    reads = [op for op in loop.list_final_ops() if WORKLOADS[op.workload].is_read(op.f, op.value)]
     send_to_every_node(loop, reads, loop.new_recovery_deadline())
     if loop.outage_ns and loop.outage_ns[0] == outage_start_ns:
         # Only the final reads tell whether the adapter is to blame.
@@ -60,7 +61,7 @@ def await_convergence(loop: LoopState) -> set[str]:
     Returns the nodes that were still failing to serve some workload's reads when the recovery timeout expired. If some
     key could not be read from any node, the result also contains the placeholder `ANY_NODE`.
     """
-    reads = [op for op in loop.load.final_ops() if may_return_stale_state(op, loop.plan.promises)]
+    reads = [op for op in loop.list_final_ops() if may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.is_cluster_lost():
         return set()
     loop.progress.print_message(f"the faults are over; waiting until {_name_read_nodes(loop)} return the same results")
@@ -139,7 +140,10 @@ def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_
         if worker is not None:
             del pending[index]
             timeout_ms = round(loop.plan.operation_timeout_ms * timeout_factor * loop.log.time_scale)
-            attempt_timeout_ms = round(FINAL_ATTEMPT_TIMEOUT_MS * loop.log.time_scale)
+            # A final read may be larger than those of the load, and must not fail for lack of time.
+            growth = min(timeout_factor, 1 + len(loop.failed_read_rounds_ns))
+            usual_ms = max(FINAL_ATTEMPT_TIMEOUT_MS, loop.plan.attempt_timeout_ms)
+            attempt_timeout_ms = round(usual_ms * growth * loop.log.time_scale)
             invoke_operation(loop, Invocation(op, worker, timeout_ms, attempt_timeout_ms), node)
             return True
     return False
@@ -188,9 +192,12 @@ def _read_in_overtime(loop: LoopState, reads: list[Op], served: set[tuple[ReadId
     log = loop.log
     missing = list_missing_reads(loop, reads, served)
     silent_nodes = {read.node for read in missing} - {ANY_NODE}
-    if silent_nodes and silent_nodes <= {*find_corrupted_nodes(log), *log.crash_times}:
+    exiting_nodes = find_exiting_nodes(log, loop.elapsed_ns()).intersection(log.crash_times)
+    if silent_nodes and silent_nodes <= find_corrupted_nodes(log) | exiting_nodes:
         return False
-    if not has_read_succeeded(log, {read.op.workload for read in missing}):
+    workloads = {read.op.workload for read in missing}
+    has_no_earlier_read = any(WORKLOADS[name].final not in WORKLOADS[name].kinds for name in workloads)
+    if not has_read_succeeded(log, workloads) and not (has_no_earlier_read and log.recovery.last_update_ns):
         return False
     return wait_overtime(
         loop, "reads", lambda deadline_ns: not _read_until_served(loop, missing, reads, served, deadline_ns, set())
@@ -283,7 +290,7 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     if loop.plan.promises == READ_AFTER_WRITE:
         loop.log.caveats.append(f"the replicas were not compared: {READ_AFTER_WRITE} lets a minority miss a write")
         return
-    used_keys = {op.key for op in loop.load.final_ops()}
+    used_keys = {op.key for op in loop.list_final_ops()}
     timeout_ns, lag_timeout_ns = _choose_replica_timeouts(loop)
     comparison = ReplicaComparison(
         nodes,

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from splitbrain.harness.analysis.recovery import find_slow_recoveries
+from splitbrain.harness.analysis.live_rules import has_recovered_late
 from splitbrain.harness.cluster import Fault, FaultProgress
-from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.examination import examine_disagreements
 from splitbrain.harness.driver.fault_injection import record_fault_phase_change
 from splitbrain.harness.driver.final_members import await_members
@@ -19,11 +18,10 @@ from splitbrain.harness.driver.final_reads import (
 )
 from splitbrain.harness.driver.loop_state import LoopState, ReadId
 from splitbrain.harness.driver.polling import wait_before_retry
+from splitbrain.harness.driver.probes import RestartProbes, can_probe
 from splitbrain.harness.driver.recovery import heal_all_faults
-from splitbrain.harness.driver.restart_probes import RestartProbes, can_probe
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
-from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
 from splitbrain.harness.record.file_damage import list_damage_that_nodes_ran_with
 from splitbrain.harness.search.follow_ups import has_lasting_state
@@ -33,10 +31,6 @@ from splitbrain.workloads.generator import Op
 
 # The store's revision, in a result. It rises with every probe, and as the last leases expire.
 REVISION = re.compile(r"\('revision', \d+\)")
-NO_PROBE = (
-    "after the final restart, reads did not return their earlier results in time\n"
-    "the store may have waited for an update; add the workload register or append, which can send one"
-)
 
 
 Results = Mapping[ReadId, set[str]]
@@ -44,7 +38,7 @@ Results = Mapping[ReadId, set[str]]
 
 def run_final_restart(loop: LoopState, final_results: Results) -> None:
     for fault in filter(is_final_restart, loop.log.schedule):
-        ops = loop.load.final_ops()
+        ops = loop.list_final_ops()
         reads = [op for op in ops if has_lasting_state(op.workload) and WORKLOADS[op.workload].is_read(op.f, op.value)]
         if reason := _find_obstacle(loop, reads, final_results):
             skip = FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, {"reason": reason})
@@ -62,7 +56,7 @@ def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> 
     is_unavailable = (
         log.final.unread_keys or log.final.unresponsive_nodes or log.nodes.down or log.recovery.stuck_workloads
     )
-    if is_unavailable or log.nodes.abandoned or loop.has_unhealed_faults() or find_slow_recoveries(log):
+    if is_unavailable or log.nodes.abandoned or loop.has_unhealed_faults() or has_recovered_late(log, loop.slumps):
         return "the cluster had not recovered in time"
     if len(log.schedule) > 1 and all(step.phase != FaultPhase.TOOK_EFFECT for step in log.faults.steps):
         return "no other fault had taken effect"
@@ -88,7 +82,7 @@ def _restart_and_read(loop: LoopState, fault: Fault, reads: list[Op], final_resu
     fresh = [op for op in reads if not may_return_stale_state(op, loop.plan.promises)]
     unsettled = [] if loop.unhealed_nodes else _await_earlier_results(loop, [*stale, *fresh[:1]], final_results)
     if unsettled and not can_probe(loop.plan, unsettled):
-        loop.log.findings.append(Finding(Outcome.INCONCLUSIVE, Check.UNRESPONSIVE_NODE, evidence=NO_PROBE))
+        loop.log.recovery.has_lacked_probe = True
         if fresh and fresh[0] in unsettled:
             fresh = []
         unsettled = []

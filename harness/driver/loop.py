@@ -9,12 +9,13 @@ are:
 | `first_leader.py` | waiting for the first leader |
 | `load_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
 | `recovery.py` | healing all faults, and waiting for the cluster to recover |
-| `final_updates.py` | waiting until updates succeed again |
+| `final_load.py` | going on with the load until the store serves as it did before |
 | `overtime.py` | waiting beyond the recovery timeout |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `examination.py` | the final reads after a violation |
 | `final_phases.py` | what workloads do before and after the final reads |
-| `final_restart.py` | restarting all nodes after the final reads, and reading again (`restart_probes.py`) |
+| `final_restart.py` | restarting all nodes after the final reads, and reading again |
+| `probes.py` | updates that are not part of the load |
 | `polling.py` | waiting for the cluster, and dispatching its reports |
 | `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
@@ -33,13 +34,15 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.live_rules import SlumpDetector
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.load_variation import list_disabled_requests_of_workload, list_flexible_workloads
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
-from splitbrain.harness.driver.client_error_tracker import ErrorTracker
+from splitbrain.harness.driver.client_error_tracker import ErrorTracker, PersistentAdapterError
 from splitbrain.harness.driver.examination import examine_disagreements, examine_stopped_run
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.fault_timing import FaultTiming
+from splitbrain.harness.driver.final_load import run_final_load
 from splitbrain.harness.driver.final_members import await_members
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
 from splitbrain.harness.driver.final_reads import (
@@ -49,7 +52,6 @@ from splitbrain.harness.driver.final_reads import (
     run_final_reads,
 )
 from splitbrain.harness.driver.final_restart import run_final_restart
-from splitbrain.harness.driver.final_updates import await_final_updates
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.driver.inspection import Inspector
 from splitbrain.harness.driver.load_phases import (
@@ -61,7 +63,7 @@ from splitbrain.harness.driver.load_phases import (
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.recorder import Recording
-from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults, record_liveness_failure
+from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
@@ -130,6 +132,7 @@ def create_run_loop_state(
         latest_end_ns=latest_end_ns,
         error_tracker=ErrorTracker(log),
         fault_timing=FaultTiming(log, latest_end_ns, is_replay=is_replay, cluster_timing=cluster.timing),
+        slumps=SlumpDetector(log),
         inspector=Inspector(log, load, mix) if plan.inspects_nodes else None,
         mix=mix,
     )
@@ -231,13 +234,13 @@ def run_all_test_phases(loop: LoopState) -> None:
             _begin_final_phase(loop)
             examine_stopped_run(loop)
             return
-        await_final_updates(loop)
+        run_final_load(loop)
         give_up_if_unavailable(loop)
         overdue_nodes = await_convergence(loop)
         run_phases_before_final_reads(loop)
         _begin_final_phase(loop)
         if check_recovery(loop):
-            run_final_reads(loop, loop.load.final_ops(), overdue_nodes)
+            run_final_reads(loop, loop.list_final_ops(), overdue_nodes)
             final_results = loop.convergence_results or {}
             examine_disagreements(loop)
             run_phases_after_final_reads(loop)
@@ -245,6 +248,8 @@ def run_all_test_phases(loop: LoopState) -> None:
             await_members(loop)
             run_final_restart(loop, final_results)
         loop.log.ending.completed = True
+    except PersistentAdapterError:
+        return
     finally:
         loop.recording.close()
 
@@ -273,5 +278,5 @@ def _start_run(loop: LoopState) -> bool:
         return True
     if loop.introspection is None:
         raise error  # With real nodes, the cause could also be a slow machine or a wrong adapter.
-    record_liveness_failure(loop, "election", error.symptom)
+    loop.log.recovery.stuck_step = "election", error.symptom
     return False

@@ -6,6 +6,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.live_rules import SlumpDetector
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
@@ -22,7 +25,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import ClockStep
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.generator import Binder, Op
+from splitbrain.workloads.generator import Binder, Op, is_read
 from splitbrain.workloads.load import Load
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.workload import FinalPhase
@@ -71,6 +74,7 @@ class LoopState:
     latest_end_ns: int  # The run is never extended beyond this time.
     error_tracker: ErrorTracker
     fault_timing: FaultTiming
+    slumps: SlumpDetector
     inspector: Inspector | None = None
     mix: WorkloadMix | None = None  # the workloads without timers; None if the operations are recorded ones
 
@@ -82,6 +86,7 @@ class LoopState:
     frozen_reads: FrozenReadDetector = field(default_factory=FrozenReadDetector)
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     find_clock_step: Callable[[int], ClockStep | None] | None = None  # None in simulated time
+    measure_load: Callable[[], float] | None = None  # likewise
     may_add_faults: bool = False  # Only a search may: replays and experiments must keep to their faults.
     follow_ups: FollowUps | None = None
     introspection: Introspection | None = None
@@ -91,6 +96,7 @@ class LoopState:
     end_load: Callable[[], None] = lambda: None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
+    most_steps: dict[str, int] = field(default_factory=dict)  # in a successful transaction, by workload
     binders: dict[str, Binder] = field(default_factory=dict)  # by workload
     invoked_ns: dict[int, int] = field(default_factory=dict)  # when each worker's latest operation was invoked
     # These are the ids of the faults that have started and are not over yet.
@@ -131,7 +137,19 @@ class LoopState:
         """Returns the time since the start of the run."""
         return self.cluster.now() - self.start_ns
 
+    def list_final_ops(self) -> list[Op]:
+        """Splits read-only transactions that are longer than any that a real store has been seen to handle."""
+        ops = []
+        for op in self.load.final_ops():
+            limit = None if self.log.capabilities.is_deterministic else self.most_steps.get(op.workload)
+            if limit and op.f == "txn" and is_read(op.f, op.value):
+                ops += [replace(op, value=op.value[start : start + limit]) for start in range(0, len(op.value), limit)]
+            else:
+                ops.append(op)
+        return ops
+
     def has_unhealed_faults(self) -> bool:
+        """Also true while a fault has been undone, but its recovery is not confirmed."""
         return bool(self.unrecovered_faults or find_nodes_with_unhealed_faults(self.log, ()))
 
     def new_recovery_deadline(self) -> int:

@@ -14,12 +14,13 @@ from splitbrain.harness.adapters.clients.responders import (
 )
 from splitbrain.harness.adapters.clients.statements import STATEMENTS_FILE, find_sent_statements
 from splitbrain.harness.adapters.declarations.consistency_levels import SESSION_CONSISTENCY_LEVELS
-from splitbrain.harness.analysis.recovery import track_recovery
-from splitbrain.harness.cluster import ANY_NODE, Completion
+from splitbrain.harness.cluster import ANY_NODE, Completion, OperationAttempt
 from splitbrain.harness.driver.clock_faults import measure_seconds_since_clock_fault
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.record.answers import ANSWER_FIELD, classify_answer, is_normal_rejection, list_proving_updates
+from splitbrain.harness.record.client_errors import is_failed_operation
 from splitbrain.harness.util.text import order_independent_repr
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.catalog import WORKLOADS
@@ -78,20 +79,21 @@ def _is_known_to_be_healed(loop: LoopState, node: str) -> bool:
 
 
 def _append_history_event(loop: LoopState, worker: Worker, op: Op, at_ns: int, details: dict[str, Any]) -> None:
-    loop.recording.append_history_event(
-        {
-            "t": at_ns,
-            "type": op.type,
-            "process": op.process,
-            "worker": worker.number,
-            "workload": op.workload,
-            "f": op.f,
-            "key": op.key,
-            "value": op.value,
-            "op": worker.op_id,
-            **details,
-        }
-    )
+    event = {
+        "t": at_ns,
+        "type": op.type,
+        "process": op.process,
+        "worker": worker.number,
+        "workload": op.workload,
+        "f": op.f,
+        "key": op.key,
+        "value": op.value,
+        "op": worker.op_id,
+        **details,
+    }
+    loop.recording.append_history_event(event)
+    if loop.introspection is None:  # Otherwise `check_recovery` probes the nodes.
+        loop.slumps.observe(event)
 
 
 def handle_completion(loop: LoopState, completion: Completion) -> None:
@@ -102,7 +104,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         raise AssertionError(f"worker {worker.number} has {worker.op_id} open, the cluster completed {completion.op}")
     workload = WORKLOADS[invoked.workload]
     completed, error = classify_completion(invoked, completion)
-    details = _completion_details(completion, error)
+    details = _completion_details(invoked, completion, error)
     if workload.timer_seconds:
         seconds = measure_seconds_since_clock_fault(loop.log, loop.unrecovered_faults, at_ns)
         if seconds is not None:
@@ -138,8 +140,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         loop.outage_ns = (loop.outage_ns[0] if loop.outage_ns else at_ns, at_ns)
     loop.frozen_reads.observe(workload, completed, loop.invoked_ns[worker.number], at_ns)
     if loop.introspection is None:  # Otherwise `check_recovery` probes the nodes.
-        invoked_ns = loop.invoked_ns[worker.number]
-        track_recovery(loop.log.recovery, invoked, completion, invoked_ns, is_ok=completed.type == "ok")
+        _track_update(loop, invoked, completion, is_ok=completed.type == "ok")
     if loop.is_final_phase:
         _track_final_operation(loop, invoked, completed, completion)
     elif loop.convergence_results is not None and _was_served(completed, completion):
@@ -150,7 +151,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     loop.error_tracker.record_completion(invoked, completion, at_ns)
 
 
-def _completion_details(completion: Completion, error: list[Any] | None) -> dict[str, Any]:
+def _completion_details(op: Op, completion: Completion, error: list[Any] | None) -> dict[str, Any]:
     """Returns the extra fields for an operation's result in the history, such as the node and the error."""
     attempts = completion.attempts
     details: dict[str, Any] = {"node": ""}
@@ -161,8 +162,31 @@ def _completion_details(completion: Completion, error: list[Any] | None) -> dict
     if error:
         details["error"] = error
     if error or len(attempts) > 1:
-        details["attempts"] = [{"node": attempt.node, "error": attempt.error} for attempt in attempts]
+        details["attempts"] = [_describe_attempt(op, attempt) for attempt in attempts]
     return details
+
+
+def _describe_attempt(op: Op, attempt: OperationAttempt) -> dict[str, str]:
+    fields = {"node": attempt.node, "error": attempt.error}
+    if not attempt.succeeded and (answer := classify_answer(WORKLOADS[op.workload], op.f, attempt)):
+        fields[ANSWER_FIELD] = answer
+    return fields
+
+
+def _track_update(loop: LoopState, op: Op, completion: Completion, *, is_ok: bool) -> None:
+    """An update counts at its invocation, so that the wait for a lost response is not held against the store."""
+    workload, recovery = WORKLOADS[op.workload], loop.log.recovery
+    if op.f not in list_proving_updates(workload) or workload.is_read(op.f, op.value):
+        return
+    invoked_ns, last_update_ns = loop.invoked_ns[completion.worker], recovery.last_update_ns.get(op.workload, 0)
+    if is_ok:
+        recovery.last_update_ns[op.workload] = max(last_update_ns, invoked_ns)
+    elif is_failed_operation(completion) and not is_normal_rejection(workload, completion.attempts):
+        last_failure_ns = recovery.last_failed_update_ns.get(op.workload, 0)
+        # While the loop waits for another workload, a chance failure must not undo this one's recovery.
+        has_come_back = recovery.start_ns and last_update_ns > max(last_failure_ns, loop.log.last_heal_ns)
+        if not has_come_back:
+            recovery.last_failed_update_ns[op.workload] = max(last_failure_ns, invoked_ns)
 
 
 def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
@@ -183,6 +207,8 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
         loop.fault_timing.record_update(at_ns)
     elif loop.convergence_results is not None:
         loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
+    if invoked.f == "txn":
+        loop.most_steps[workload.name] = max(loop.most_steps.get(workload.name, 0), len(invoked.value))
     if at_ns < loop.log.times.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
     loop.fault_scheduler.record_event(EventKind.OP_OK, node, at_ns)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.record.calm_periods import has_fault_in_force
 from splitbrain.harness.util.units import SECOND
 
 
@@ -18,8 +19,8 @@ def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], boo
     """
     log, timeout_ns = loop.log, loop.log.recovery_timeout_ns
     deadline_ns = loop.start_ns + log.recovery.start_ns + log.longest_wait_ns
-    # With a fault that has not healed, the run can neither pass nor blame the store, however long it waits.
-    if log.capabilities.is_deterministic or loop.has_unhealed_faults() or not loop.can_wait_until(deadline_ns):
+    # With a fault in force, the run can neither pass nor blame the store, however long it waits.
+    if log.capabilities.is_deterministic or has_fault_in_force(log) or not loop.can_wait_until(deadline_ns):
         return False
     if log.nodes.abandoned:
         return False

@@ -7,6 +7,9 @@ from splitbrain.harness.driver.fault_injection import record_fault_phase_change
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.node_events import handle_node_event
 from splitbrain.harness.driver.operations import handle_completion
+from splitbrain.harness.util.units import MILLISECOND
+
+LOAD_SAMPLE_INTERVAL_NS = 500 * MILLISECOND
 
 
 def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
@@ -14,6 +17,9 @@ def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
     reports = loop.cluster.poll(deadline_ns)
     if loop.find_clock_step and (step := loop.find_clock_step(loop.elapsed_ns())):
         loop.log.machine.clock_steps.append(step)
+    loads = loop.log.machine.loads
+    if loop.measure_load and (not loads or loop.elapsed_ns() - loads[-1][0] >= LOAD_SAMPLE_INTERVAL_NS):
+        loads.append((loop.elapsed_ns(), loop.measure_load()))
     for report in reports:
         match report:
             case Completion():

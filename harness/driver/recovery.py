@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from splitbrain.harness.cluster import Introspection
-from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.fault_injection import end_or_cancel_remaining_faults
 from splitbrain.harness.driver.loop_state import (
     FINAL_ATTEMPT_TIMEOUT_MS,
@@ -22,7 +21,6 @@ from splitbrain.harness.driver.loop_state import (
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.load import Invocation
@@ -54,7 +52,7 @@ def _has_recovering_faults(loop: LoopState) -> bool:
 def check_recovery(loop: LoopState) -> bool:
     """Checks that the healed cluster elects a leader, commits and converges.
 
-    If it does not, records a liveness violation and returns False. The check is skipped, and returns True, if:
+    If it does not, records the step that failed, and returns False. The check is skipped, and returns True, if:
 
     - the harness cannot inspect the nodes' internal state,
     - a fault is still active, or
@@ -67,7 +65,7 @@ def check_recovery(loop: LoopState) -> bool:
     if failure is None:
         return True
     step, message = failure
-    record_liveness_failure(loop, step, f"after all faults had healed, {message}")
+    loop.log.recovery.stuck_step = step, f"after all faults had healed, {message}"
     return False
 
 
@@ -86,12 +84,6 @@ def _find_failed_recovery_step(loop: LoopState, nodes: Introspection) -> tuple[s
         detail = ", ".join(nodes.unconverged_nodes()) or "there was no leader any more"
         return "converge", f"the nodes did not converge to their leader's state within {timeout}: {detail}"
     return None
-
-
-def record_liveness_failure(loop: LoopState, step: str, evidence: str) -> None:
-    """Records a liveness violation. Skips it if a node has failed, because that failure is the root cause."""
-    if not loop.log.has_node_failure:
-        loop.log.findings.append(Finding(Outcome.VIOLATION, Check.LIVENESS, step, evidence=evidence))
 
 
 def _wait_for_condition(loop: LoopState, condition: Callable[[], object]) -> bool:

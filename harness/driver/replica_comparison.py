@@ -12,14 +12,13 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.recovery import ADVICE_RECOVERY_TIMEOUT
 from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.replica_lag import Lag, find_lag
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.fault_history import is_membership_restored
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
-from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 

@@ -50,6 +50,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 CRASH_LOOP_EXITS = 3
 OVERTIME_FACTOR = 6  # times the recovery timeout, or the adapter's if that is shorter
 MAX_OVERTIME_NS = 120 * SECOND
+ADVICE_RECOVERY_TIMEOUT = "if the store needs longer to recover, raise `recovery_timeout_seconds` in its adapter"
 MIN_BASELINE_NS = 1500 * MILLISECOND
 
 

@@ -72,11 +72,11 @@ class Recovery(msgspec.Struct):
     start_ns: int = 0  # when the harness began to wait, with all faults healed
     last_update_ns: dict[str, int] = {}  # by workload: when its last successful update was invoked
     last_failed_update_ns: dict[str, int] = {}
-    served: set[tuple[str, str]] = set()  # (workload, "reads" or "updates") with a success since the last heal
-    unserved_ns: dict[str, dict[str, int]] = {}  # when the last failure before that success was invoked
     stuck_workloads: list[str] | None = None  # those whose updates did not come back; None if that was not tested
     waited_ns: dict[str, int] = {}  # how long the harness waited for "reads" and "updates"
-    outage_ns: dict[str, int] = {}  # for how long they were seen to fail, if they came back
+    outage_ns: dict[str, int] = {}  # for how long the final "reads" were seen to fail, if they came back
+    stuck_step: tuple[str, str] | None = None  # what simulated nodes did not do, such as "commit", and what they showed
+    has_lacked_probe: bool = False  # Reads lagged after the final restart, and no workload could send an update.
 
 
 class ClockStep(msgspec.Struct, frozen=True):
@@ -128,6 +128,7 @@ class Operations(msgspec.Struct):
 
     completions: list[tuple[int, str, str, str]] = []  # (end time, workload, f, type)
     failed: list[FailedOperation] = []
+    adapter_failure: tuple[str, str, str] | None = None  # the workload, f and exception that ended the run
     inspections: int = 0  # completed ones; see `harness/driver/inspection.py`
     # The history may name the wrong node for an operation, because a client library can reroute requests. This dict
     # maps the id of each such operation to the node that really responded, or to "" if that node is unknown. It is
@@ -183,6 +184,7 @@ class Machine(msgspec.Struct):
 
     clock_steps: list[ClockStep] = []
     worst_stall_ns: int = 0  # the longest delay between a planned and an actual wake-up of the harness
+    loads: list[tuple[int, float]] = []  # (time, runnable threads for each core)
     was_disk_full: bool = False  # or nearly so, when the run ended
 
 

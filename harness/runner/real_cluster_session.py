@@ -13,6 +13,7 @@ from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.host_clock import HostClockMonitor
+from splitbrain.harness.clusters.host_load import measure_load
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.rare_effects import RareEffectDetector
 from splitbrain.harness.clusters.real_cluster import COMMAND_SECONDS, RealCluster
@@ -70,6 +71,7 @@ class RealClusterSession:
         """
         self.cluster.enable_automatic_restarts()
         loop.find_clock_step = HostClockMonitor().find_step
+        loop.measure_load = measure_load
         loop.list_down_nodes = self.cluster.list_down_nodes
         loop.stop_restarting = self.cluster.stop_restarting
         loop.end_load = self.cluster.end_load

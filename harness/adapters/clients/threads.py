@@ -29,6 +29,7 @@ from splitbrain.harness.adapters.api import (
     Nodes,
     NotDone,
     OutcomeUnknown,
+    RolledBack,
     System,
     Unreachable,
     addresses_contacted_by_current_operation,
@@ -77,6 +78,8 @@ from splitbrain.harness.adapters.source_lines import (
 )
 from splitbrain.harness.adapters.watch_api import WATCH_METHOD
 from splitbrain.harness.cluster import (
+    CONFLICT_FIELD,
+    LEADER_FIELD,
     STATUS_NO_RESPONSE,
     STATUS_OK,
     STATUS_REJECTED,
@@ -601,7 +604,10 @@ class AdapterClient:
                 node_name, "cas-mismatch", {"actual": convert_numeric_strings_to_ints(error.found)}
             ), None
         if isinstance(error, NotDone) and error.final:
-            return _rejected_attempt(node_name, describe_error(error), {"answered": get_last_http_status()}), None
+            conflict = {CONFLICT_FIELD: True} if isinstance(error, RolledBack) else {}
+            return _rejected_attempt(
+                node_name, describe_error(error), {"answered": get_last_http_status(), **conflict}
+            ), None
         if isinstance(error, OutcomeUnknown) and not isinstance(error, NotDone):
             return OperationAttempt(node_name, STATUS_REJECTED, describe_error(error), body={}), None
         # Close the connection after an error, for two reasons. After a refusal, connecting again lets the adapter find
@@ -739,6 +745,8 @@ def _refused_attempt(node_name: str, error: Exception, redirect: str | None, bod
 
     The record's field `definite` is true if the node refused the request, and false if the node could not be reached.
     """
+    if redirect not in {None, UNNAMED_REDIRECT}:
+        body = {**body, LEADER_FIELD: redirect}
     return OperationAttempt(
         node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
     )

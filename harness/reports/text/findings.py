@@ -81,6 +81,7 @@ def _describe_anomaly(signature: Signature) -> str:
     phrase = anomaly.phrase or rule
     if anomaly.name == signature.name:
         return phrase
+    detail = signature.name.removeprefix(f"{anomaly.name}/") if "/" in anomaly.name else detail
     return f"{phrase} {NODE_ROLE_PHRASES[detail]}" if detail in NODE_ROLE_PHRASES else f"{phrase}: {detail}"
 
 
@@ -158,6 +159,8 @@ def _summarize_invalid_history(finding: Finding) -> str:
 def _prefix_with_check(finding: Finding, evidence: str) -> str:
     """Prefixes the text `evidence` with the name of the failed check, such as `liveness:`."""
     fields = msgspec.structs.asdict(finding) | {"evidence": evidence}
+    if finding.is_unexplained:
+        return f"unexplained: {evidence}" if finding.outcome == Outcome.INCONCLUSIVE else evidence
     match finding.check:
         case Check.HISTORY if finding.is_broken_user_invariant:
             return f"safety: {finding.subject}: {evidence}"

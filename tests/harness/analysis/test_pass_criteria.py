@@ -13,6 +13,7 @@ from splitbrain.harness.analysis import analyze
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
+from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import OUTCOMES, Finding, worst_outcome
@@ -71,7 +72,9 @@ def decide_outcome(
         name: Verdict(verdict=verdict, explanation=explanation, reason=explanation)
         for name, (verdict, explanation) in (verdicts or {}).items()
     }
-    findings = analyze._collect_findings(log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts)
+    findings = analyze._collect_findings(
+        log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts, SlumpDetector(log)
+    )
     return worst_outcome(finding.outcome for finding in findings), "\n".join(format_findings_as_lines(findings))
 
 

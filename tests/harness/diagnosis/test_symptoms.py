@@ -7,7 +7,9 @@ from itertools import combinations, permutations
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.run_facts import collect_run_facts
+from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.damage import name_damage
@@ -189,13 +191,23 @@ def test_divergence_dates_from_a_dispute_that_shows_only_after_an_election(
 
 
 @pytest.mark.parametrize(
-    "exited, unresponsive, signatures",
-    [("n1 n2", "n1 n2 n3", "exit"), ("n1", "n1 n2 n3", "exit liveness"), ("n1 n2", "n3", "exit liveness")],
+    "exited, last_exit_seconds, unresponsive, signatures",
+    [
+        ("n1 n2", 95, "n1 n2 n3", "exit"),
+        ("n1 n2", 1, "n1 n2 n3", "exit liveness"),
+        ("n1", 95, "n1 n2 n3", "exit liveness"),
+        ("n1 n2", 95, "n3", "exit liveness"),
+    ],
 )
-def test_exits_explain_an_outage_only_without_a_majority(exited: str, unresponsive: str, signatures: str) -> None:
+def test_exits_explain_an_outage_only_while_they_keep_a_majority_down(
+    exited, last_exit_seconds, unresponsive, signatures
+):
     findings = [*(f"exit {node} - 1-1" for node in exited.split()), "liveness n3 - 9-9"]
     log = create_empty_run_log(Plan(nodes=3, faults=()), ())
     log.final.unresponsive_nodes = [("register", node) for node in unresponsive.split()]
+    log.operations.completions = [(100 * SECOND, "register", "read", "fail")]
+    for node in exited.split():
+        record_node_exit(log, NodeEvent(node, "process-exited", 0, {"code": 1}), last_exit_seconds * SECOND)
     assert list_signatures(",".join(findings), collect_run_facts(log, list(map(parse_finding, findings)))) == signatures
 
 

@@ -13,10 +13,10 @@ from splitbrain.harness.adapter_check.conformance import run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_workload_history
-from splitbrain.harness.cluster import ClusterError, Completion, OperationAttempt
+from splitbrain.harness.cluster import Completion, OperationAttempt
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.client_error_tracker import ErrorTracker
+from splitbrain.harness.driver.client_error_tracker import ErrorTracker, PersistentAdapterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.sim.run import simulate
@@ -66,7 +66,7 @@ def test_adapter_that_raises_only_for_missing_keys_does_not_stop_the_run() -> No
             tracker.record_completion(Op("kv", "cas", "k1", [expected, 2]), completion, second * SECOND)
 
     keep_raising(UNWRITTEN_VALUE)
-    with pytest.raises(ClusterError):
+    with pytest.raises(PersistentAdapterError):
         keep_raising(1)
 
 

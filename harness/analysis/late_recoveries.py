@@ -1,0 +1,134 @@
+"""Measures how long a store took to recover from each restart or heal. `liveness.py` judges the times.
+
+There are three sources, since clients send nothing while the loop waits for a node: the slumps of the load, the rounds
+of final reads, and the time until a restarted node opened its port. Each gives a lower bound.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import NamedTuple
+
+from splitbrain.harness.analysis.pass_criteria import PassCriterion
+from splitbrain.harness.analysis.slowdowns import BUSY_SLOWDOWN, explain_delay
+from splitbrain.harness.analysis.slumps import Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.record.calm_periods import measure_calm_ns
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.util.units import SECOND
+
+# With this evidence, a fault has waited for nothing but its nodes' ports.
+PORT_EVIDENCE = frozenset({"listening", "pids_listening", "silent"})
+MIN_CALM_SHARE = 0.9
+
+
+class Delay(NamedTuple):
+    subject: str  # such as "register write operations failed"
+    start_ns: int
+    length_ns: int
+    node: str = ""
+    excuse: str | None = None  # how the machine explains it
+
+    def describe(self) -> str:
+        return f"{self.subject} for at least {self.length_ns / SECOND:.1f} s, from {self.start_ns / SECOND:.1f} s on"
+
+
+class FaultRecovery(NamedTuple):
+    """The wait from a fault's heal until its recovery was confirmed, or the wait was given up."""
+
+    fault: Fault
+    heal: FaultProgress
+    end: FaultProgress
+    calm_ns: int
+    was_fair: bool  # Neither other faults nor the machine have taken much of that time.
+
+    @property
+    def awaits_ports(self) -> bool:
+        return not PORT_EVIDENCE.isdisjoint(self.end.evidence)
+
+    @property
+    def reason(self) -> str:
+        return str(self.end.evidence.get("reason", ""))
+
+
+def list_unconfirmed_recoveries(log: RunLog) -> list[FaultRecovery]:
+    return [each for each in _iter_fault_recoveries(log) if each.end.phase == FaultPhase.HEAL_UNCONFIRMED]
+
+
+def list_late_recoveries(log: RunLog, slumps: SlumpDetector) -> list[Delay]:
+    delays = list(_iter_late_ports(log))
+    for slump in [*slumps.select_judged(slumps.ended), *slumps.list_open_slumps()]:
+        delays += _iter_late_parts(log, slump)
+    if (length_ns := log.recovery.outage_ns.get("reads", 0)) > log.max_outage_ns:
+        delays.append(Delay("reads failed", log.recovery.start_ns, length_ns))
+    return [_add_excuse(log, delay) for delay in delays]
+
+
+def evaluate_recovery_times(log: RunLog, slumps: SlumpDetector) -> Iterator[PassCriterion]:
+    """A store that was late on a busy machine is not to blame, but has not earned a pass."""
+    if excused := [delay for delay in list_late_recoveries(log, slumps) if delay.excuse]:
+        delay = max(excused, key=lambda each: each.length_ns)
+        required, advice = (
+            f"at most {log.max_outage_ns / SECOND:.3g} s",
+            f"{delay.excuse}: run again when it is less busy",
+        )
+        yield PassCriterion("recovery in time", required, f"that {delay.describe()}", met=False, advice=advice)
+
+
+def has_recovered_late(log: RunLog, slumps: SlumpDetector) -> bool:
+    """Also true if some slump or stuck key has not ended."""
+    has_slump = any(slump.goes_on for slump in slumps.list_open_slumps())
+    return has_slump or bool(slumps.list_stuck_keys() or list_late_recoveries(log, slumps))
+
+
+def _add_excuse(log: RunLog, delay: Delay) -> Delay:
+    if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `was_fair` has judged the machine.
+        return delay
+    end_ns = delay.start_ns + delay.length_ns
+    return delay._replace(excuse=explain_delay(log, delay.start_ns, end_ns, log.max_outage_ns))
+
+
+def _iter_fault_recoveries(log: RunLog) -> Iterator[FaultRecovery]:
+    heals = {step.fault: step for step in log.faults.steps if step.phase == FaultPhase.HEALED}
+    for end in log.faults.steps:
+        heal = heals.get(end.fault, end)
+        is_late = end.phase == FaultPhase.HEAL_CONFIRMED and end.at - heal.at > log.max_outage_ns
+        if is_late or end.phase == FaultPhase.HEAL_UNCONFIRMED:
+            calm_ns, waited_ns = measure_calm_ns(log, heal.at, end.at, end.fault), end.at - heal.at
+            is_busy = explain_delay(log, heal.at, end.at, round(waited_ns / BUSY_SLOWDOWN)) is not None
+            was_fair = calm_ns >= MIN_CALM_SHARE * waited_ns and not is_busy
+            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, calm_ns, was_fair)
+
+
+def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
+    for recovery in _iter_fault_recoveries(log):
+        nodes = recovery.end.resolved.get("nodes", ())
+        has_given_up = recovery.end.phase == FaultPhase.HEAL_UNCONFIRMED and recovery.was_fair
+        is_late = has_given_up or recovery.calm_ns > log.max_outage_ns
+        if is_late and recovery.awaits_ports and find_corrupted_nodes(log, recovery.end.at).isdisjoint(nodes):
+            node = nodes[0] if len(nodes) == 1 else ""
+            subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
+            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node)
+
+
+def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
+    """Judges each calm period of a slump by itself. A stray failure near the end does not prolong it."""
+    operations, node = slump.service
+    for index, (period, group) in enumerate(groupby(slump.replies, key=lambda reply: reply.period)):
+        replies = list(group)
+        has_answered_first = index == 0 and slump.last_answer_ns >= period.start_ns
+        start_ns = max(period.restart_ns, replies[0].invoked_ns if has_answered_first else 0)
+        late = [reply for reply in replies if reply.invoked_ns > start_ns + log.max_outage_ns]
+        while late and late[-1].error is None:
+            late.pop()
+        if not late or is_slowness(late):
+            continue
+        # Without any answer in between, the early failures are evidence too.
+        outage = Share.of([reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns])
+        share = Share.of(late) if outage.answered else outage
+        if share.fraction < slump.usual.fraction / 2 and share.is_below(slump.usual):
+            subject = f"{operations} failed at {node}" if node else f"{operations} operations failed"
+            yield Delay(subject, start_ns, late[-1].invoked_ns - start_ns, node)

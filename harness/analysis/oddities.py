@@ -1,0 +1,79 @@
+"""Describes what a store did that looks wrong, but that was too short or too rare to judge. These are caveats."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
+from splitbrain.harness.analysis.slumps import Share, SlumpDetector
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.scheduling.triggers import is_final_restart
+from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS, is_write_fault
+from splitbrain.harness.record.calm_periods import list_calm_periods
+from splitbrain.harness.record.client_errors import list_most_frequent_errors
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.units import SECOND
+
+MIN_SILENT_REQUESTS = 3
+
+
+def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
+    yield from _describe_failing_operations(log)
+    yield from _describe_unjudged_slumps(slumps)
+    yield from _describe_unreadable_responses(log)
+    yield from _describe_silence_after_write_errors(log)
+    for step in log.faults.steps:
+        if overdue := step.evidence.get("sigkill"):
+            yield f"{overdue}, and was killed ({step.fault})"
+
+
+def _describe_failing_operations(log: RunLog) -> Iterator[str]:
+    heals = (step for step in log.faults.steps if step.phase == FaultPhase.HEALED)
+    heal_ns = max((step.at for step in heals if not is_final_restart(log.fault_by_id(step.fault))), default=0)
+    failures = Counter((op.workload, op.f) for op in log.operations.failed if op.at_ns > heal_ns)
+    succeeded = {
+        (workload, f) for at_ns, workload, f, type_ in log.operations.completions if type_ == "ok" and at_ns > heal_ns
+    }
+    for (workload, f), count in failures.items():
+        if count >= MIN_FAILED_UPDATES and (workload, f) not in succeeded:
+            yield f"{workload}: no {f} succeeded after the last fault, and {count} failed"
+
+
+def _describe_unjudged_slumps(slumps: SlumpDetector) -> Iterator[str]:
+    for slump in slumps.list_open_slumps():
+        if slump.goes_on:
+            (operations, node), share = slump.service, Share.of(slump.replies)
+            yield (
+                f"not judged: {share.answered} of the last {share.total} requests were answered ({operations}"
+                f"{f' at {node}' if node else ''}), after {slump.usual.answered} of {slump.usual.total} before"
+            )
+    for streak in slumps.list_stuck_keys():
+        yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"
+
+
+def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:
+    """A fault may cut a response short, so only the operations that ended in calm periods count."""
+    raised = [op for op in log.operations.failed if op.adapter_error]
+    periods = list_calm_periods(log) if raised else []
+    calm = [op for op in raised if any(each.restart_ns <= op.at_ns <= each.end_ns for each in periods)]
+    if error := next((each for each in list_most_frequent_errors(calm) if each.in_adapter), None):
+        yield (
+            f"the adapter could not read {format_count(error.count, 'response')} while no fault was in force,"
+            f" and raised {error.message}"
+        )
+
+
+def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
+    """A write fault ends by killing its nodes, which would also end a deadlock."""
+    for step in log.faults.steps:
+        if step.phase != FaultPhase.TOOK_EFFECT or not is_write_fault(log.fault_by_id(step.fault)):
+            continue
+        since_ns = step.at - round(LATER_WRITES_TIMEOUT_SECONDS * SECOND)
+        events = [event for event in log.history if event["type"] != "invoke" and since_ns <= event["t"] <= step.at]
+        for node in step.resolved.get("nodes", ()):
+            errors = [each["error"] for event in events for each in event.get("attempts", ()) if each["node"] == node]
+            has_answered = any(event["type"] == "ok" and event.get("node") == node for event in events)
+            if not has_answered and len(errors) >= MIN_SILENT_REQUESTS and all("timeout" in each for each in errors):
+                yield f"{node} answered no request after a failed write, until {step.fault} killed it; it may have hung"

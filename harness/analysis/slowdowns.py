@@ -1,0 +1,42 @@
+"""Decides from measurements whether the machine explains that a store was late."""
+
+from __future__ import annotations
+
+from statistics import fmean
+
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.util.units import SECOND
+
+MAX_HARNESS_STALL_NS = 2 * SECOND
+STALL_REACH = 4  # A stall may delay a store by more than its own length, as when it causes an election.
+BUSY_SLOWDOWN = 1.5
+
+
+def has_stalled(log: RunLog) -> bool:
+    return log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS
+
+
+def measure_slowdown(log: RunLog, start_ns: int, end_ns: int) -> float:
+    """Returns how many times longer work took than on an idle machine: with three threads for each core, 3."""
+    loads = [load for at_ns, load in log.machine.loads if start_ns <= at_ns <= end_ns]
+    return max(1.0, fmean(loads or [0]))
+
+
+def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str | None:
+    """Returns how the machine explains that something took from `start_ns` to `end_ns`, and not `allowed_ns`."""
+    stall_ns, slowdown = log.machine.worst_stall_ns, measure_slowdown(log, start_ns, end_ns)
+    if has_stalled(log) and end_ns - start_ns <= allowed_ns * slowdown + STALL_REACH * stall_ns:
+        return f"this machine stalled for {stall_ns / SECOND:.0f} s"
+    if slowdown > 1 and end_ns - start_ns <= allowed_ns * slowdown:
+        return _describe_load(slowdown)
+    return None
+
+
+def explain_timeouts(log: RunLog, start_ns: int, end_ns: int) -> str | None:
+    """Returns how the machine explains that some requests timed out in that time."""
+    slowdown = measure_slowdown(log, start_ns, end_ns)
+    return _describe_load(slowdown) if slowdown >= BUSY_SLOWDOWN else explain_delay(log, start_ns, end_ns, 0)
+
+
+def _describe_load(slowdown: float) -> str:
+    return f"this machine was busy, with {slowdown:.1f} runnable threads for each core"

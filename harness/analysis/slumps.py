@@ -1,0 +1,280 @@
+"""Follows the share of requests that a store answers, and finds its slumps.
+
+A *service* is one kind of operation, or the reads or the updates at one node. Only its requests in calm periods count.
+A *slump* begins with a request that gets no answer, and ends once the service answers as it used to. Page's CUSUM test
+decides that: each request adds to a score by how much likelier it is with half of the usual share of answers than with
+the usual share, and the slump ends when the score is back at 0. For a service that had always answered, five answers
+make up for one failure:
+
+    answered   + + + + - - - - - - + + + + +      an outage, such as an election
+    answered   + + + + - - + - - - - + - - - ...  a slump that goes on, although some requests succeed
+
+Every failover makes slumps. Only their length tells whether the store is wrong (`liveness.py`).
+
+Keys are used only for a while, so a key has no usual share. It is *stuck* if its latest updates have all failed, beyond
+chance, while those of other keys succeeded.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from splitbrain.harness.record.answers import ANSWER_FIELD, Answer, list_proving_updates
+from splitbrain.harness.record.calm_periods import CalmPeriod, list_calm_periods
+from splitbrain.harness.record.client_errors import CAS_REJECTIONS
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.util.stats import fisher_exact_p_value
+from splitbrain.workloads.catalog import WORKLOADS
+
+Event = Mapping[str, Any]
+
+CHANCE = 1e-4  # A run has dozens of services, and a night has hundreds of runs.
+SUSPICIOUS_CHANCE = 1e-2  # enough for a closer look
+MAX_SAMPLE = 200  # Failures come in bursts, so more requests are no more evidence.
+MAX_USUAL_SHARE = 0.98
+# A long outage must not take as long to make up for. Where answers and failures alternate, it takes more to tell.
+MAX_OUTAGE_SCORE = 3.3
+MAX_SCORE = 15.0
+# All nodes served at the same time once each has answered so many requests, with no refusal in between.
+MIN_JOINT_ANSWERS = 5
+MIN_NODE_SHARE = 0.9  # A node that has always refused some requests, such as those for other shards, may refuse all.
+
+
+class Service(NamedTuple):
+    operations: str  # such as "register write"; at a node, "reads" or "updates"
+    node: str = ""
+
+
+class Reply(NamedTuple):
+    invoked_ns: int
+    period: CalmPeriod
+    error: str | None  # None for an answer
+
+    @property
+    def is_timeout(self) -> bool:
+        return self.error is not None and "timeout" in self.error.lower()
+
+
+class Share(NamedTuple):
+    answered: int = 0
+    total: int = 0
+
+    @classmethod
+    def of(cls, replies: Sequence[Reply]) -> Share:
+        return cls(sum(reply.error is None for reply in replies), len(replies))
+
+    @property
+    def fraction(self) -> float:
+        return self.answered / max(1, self.total)
+
+    def is_below(self, usual: Share, chance: float = CHANCE) -> bool:
+        """Returns whether this share is lower than `usual` beyond chance, by Fisher's exact test."""
+        hits, tries = zip(self._cap(), usual._cap(), strict=True)
+        return self.fraction < usual.fraction and fisher_exact_p_value(hits, tries) < chance
+
+    def _cap(self) -> Share:
+        return self if self.total <= MAX_SAMPLE else Share(round(self.fraction * MAX_SAMPLE), MAX_SAMPLE)
+
+
+@dataclass
+class Slump:
+    service: Service
+    usual: Share
+    last_answer_ns: int  # the invocation of the last request before it; -1 if there was none
+    replies: list[Reply] = field(default_factory=list)
+    score: float = 0.0
+    is_long: bool = False
+    is_mixed: bool = False  # A failure has followed an answer in the same calm period.
+
+    @property
+    def is_beyond_chance(self) -> bool:
+        return Share.of(self.replies).is_below(self.usual)
+
+    @property
+    def goes_on(self) -> bool:
+        """False after an outage whose end only lacks some more answers."""
+        return (self.is_mixed or self.replies[-1].error is not None) and self.is_beyond_chance
+
+    def add(self, reply: Reply) -> None:
+        previous = self.replies[-1] if self.replies else reply
+        if previous.period.start_ns == reply.period.start_ns and previous.error is None and reply.error is not None:
+            self.is_mixed = True
+        self.replies.append(reply)
+        usual = min(MAX_USUAL_SHARE, (self.usual.answered + 1) / (self.usual.total + 2))
+        self.score += math.log(1 / 2) if reply.error is None else math.log((1 - usual / 2) / (1 - usual))
+        if self.score > (limit := MAX_SCORE if self.is_mixed else MAX_OUTAGE_SCORE):
+            self.score, self.is_long = limit, True
+
+
+@dataclass
+class KeyStreak:
+    """The updates of a key that have failed since its last success."""
+
+    workload: str
+    key: str
+    has_worked: bool
+    before: Share  # of all updates of its workload, up to its first failure
+    others: Share = field(default_factory=Share)  # of the workload's other updates since, up to its last failure
+    failures: list[tuple[int, str]] = field(default_factory=list)  # (invoked_ns, error)
+
+    @property
+    def is_stuck(self) -> bool:
+        return Share(0, len(self.failures)).is_below(self.others, SUSPICIOUS_CHANCE)
+
+
+class SlumpDetector:
+    """Takes the events of a history in order: while a run is going on, or afterwards."""
+
+    def __init__(self, log: RunLog) -> None:
+        self.ended: list[Slump] = []  # only the long ones
+        self._log = log
+        self._open: dict[Service, Slump] = {}
+        self._answered: Counter[Service] = Counter()  # outside of long slumps
+        self._failed: Counter[Service] = Counter()
+        self._last_answers_ns: dict[Service, int] = {}
+        self._invocations: dict[int, Event] = {}
+        self._periods: list[CalmPeriod] = []
+        self._period_starts_ns: list[int] = []
+        self._facts_seen = -1
+        self._peers = {node: role.nodes for role in log.plan.topology.roles for node in role.nodes}
+        self._joint_answers: dict[tuple[str, tuple[str, ...]], Counter[str]] = defaultdict(Counter)
+        self._jointly_served: set[Service] = set()
+        self._updates: dict[str, Share] = defaultdict(Share)  # by workload
+        self._updated_keys: set[tuple[str, str]] = set()
+        self._streaks: dict[tuple[str, str], KeyStreak] = {}
+
+    @classmethod
+    def from_log(cls, log: RunLog) -> SlumpDetector:
+        """Simulated nodes show their state instead."""
+        detector = cls(log)
+        for event in () if log.capabilities.is_deterministic else log.history:
+            detector.observe(event)
+        return detector
+
+    def list_open_slumps(self) -> list[Slump]:
+        return self.select_judged(self._open.values())
+
+    def list_stuck_keys(self) -> list[KeyStreak]:
+        return [streak for streak in self._streaks.values() if len(streak.failures) > 1 and streak.is_stuck]
+
+    def select_judged(self, slumps: Iterable[Slump]) -> list[Slump]:
+        """A node may refuse for good, as a follower does, unless all nodes of its role once served at the same time."""
+        return [
+            slump
+            for slump in slumps
+            if not slump.service.node
+            or (slump.service in self._jointly_served and slump.usual.fraction >= MIN_NODE_SHARE)
+        ]
+
+    def observe(self, event: Event) -> None:
+        if event["type"] == "invoke":
+            self._invocations[event["process"]] = event
+            return
+        if (invocation := self._invocations.pop(event["process"], None)) is None:
+            return
+        attempts, error = _list_errors_by_node(event), _find_error(event)
+        has_failed_attempt = error is not None or len(attempts) > 1
+        if has_failed_attempt and not find_corrupted_nodes(self._log, event["t"]).isdisjoint(dict(attempts)):
+            return  # A node with damaged files need not serve.
+        workload, f = WORKLOADS[event["workload"]], event["f"]
+        operations = "reads" if workload.is_read(f, invocation["value"]) else "updates"
+        keys = []
+        if operations == "updates" and f in list_proving_updates(workload):
+            keys = [key for step, key, _ in invocation["value"] if step != "r"] if f == "txn" else [event["key"]]
+            for key in dict.fromkeys(keys):
+                self._add_update(workload.name, key, invocation["t"], error, is_ok=event["type"] == "ok")
+        if invocation.get("final") and (not keys or self._is_stuck(workload.name, keys[0])):
+            return  # Final reads and stuck keys have their own rules.
+        self._count_joint_answers(operations, event, attempts)
+        if period := self._find_period(invocation["t"], event["t"]):
+            kind = f"{f} {operations}" if f == "txn" else f
+            self._add(Service(f"{workload.name} {kind}"), Reply(invocation["t"], period, error))
+            for node, node_error in dict(attempts).items():
+                self._add(Service(operations, node), Reply(invocation["t"], period, node_error))
+
+    def _is_stuck(self, workload: str, key: str) -> bool:
+        return (workload, key) in self._streaks and self._streaks[workload, key].is_stuck
+
+    def _add(self, service: Service, reply: Reply) -> None:
+        slump = self._open.get(service)
+        if slump is None and reply.error is None:
+            self._answered[service] += 1
+            self._last_answers_ns[service] = reply.invoked_ns
+            return
+        if slump is None:
+            usual = Share(self._answered[service], self._answered[service] + self._failed[service])
+            slump = self._open[service] = Slump(service, usual, self._last_answers_ns.get(service, -1))
+        slump.add(reply)
+        if slump.score > 0:
+            return
+        del self._open[service]
+        share = Share.of(slump.replies)
+        self._answered[service] += share.answered
+        self._last_answers_ns[service] = reply.invoked_ns
+        if slump.is_long and share.is_below(slump.usual, SUSPICIOUS_CHANCE):
+            self.ended.append(slump)
+        else:
+            self._failed[service] += share.total - share.answered
+
+    def _add_update(self, workload: str, key: str, invoked_ns: int, error: str | None, *, is_ok: bool) -> None:
+        before = self._updates[workload]
+        self._updates[workload] = after = Share(before.answered + is_ok, before.total + (is_ok or error is not None))
+        if is_ok:
+            self._updated_keys.add((workload, key))
+            self._streaks.pop((workload, key), None)
+        elif error is not None:
+            if (streak := self._streaks.get((workload, key))) is None:
+                has_worked = (workload, key) in self._updated_keys
+                streak = self._streaks[workload, key] = KeyStreak(workload, key, has_worked, before)
+            streak.failures.append((invoked_ns, error))
+            other_count = after.total - streak.before.total - len(streak.failures)
+            streak.others = Share(after.answered - streak.before.answered, other_count)
+
+    def _count_joint_answers(self, operations: str, event: Event, attempts: Sequence[tuple[str, str | None]]) -> None:
+        for index, (node, error) in enumerate(attempts):
+            nodes = self._peers.get(node, ())
+            if len(nodes) < 2 or Service(operations, node) in self._jointly_served:
+                continue
+            counts = self._joint_answers[operations, nodes]
+            if error is not None or index < len(attempts) - 1:
+                counts.clear()
+            elif event["type"] == "ok":
+                counts[node] += 1
+                if all(counts[each] >= MIN_JOINT_ANSWERS for each in nodes):
+                    self._jointly_served.update(Service(operations, each) for each in nodes)
+
+    def _find_period(self, invoked_ns: int, completed_ns: int) -> CalmPeriod | None:
+        if (fact_count := len(self._log.faults.steps) + len(self._log.nodes.recorded_exits)) != self._facts_seen:
+            self._facts_seen, self._periods = fact_count, list_calm_periods(self._log)
+            self._period_starts_ns = [period.start_ns for period in self._periods]
+        index = bisect_right(self._period_starts_ns, invoked_ns) - 1
+        return self._periods[index] if index >= 0 and completed_ns <= self._periods[index].end_ns else None
+
+
+def is_slowness(replies: Sequence[Reply]) -> bool:
+    """Returns whether some of these requests were answered, and most of the others timed out."""
+    share = Share.of(replies)
+    return share.answered > 0 and 2 * sum(reply.is_timeout for reply in replies) > share.total - share.answered
+
+
+def _find_error(completion: Event) -> str | None:
+    if completion["type"] == "ok":
+        return None
+    code = str(completion.get("error", [""])[0])
+    attempts = completion.get("attempts") or [{}]
+    return None if code in CAS_REJECTIONS or attempts[-1].get(ANSWER_FIELD) == Answer.REJECTION else code
+
+
+def _list_errors_by_node(completion: Event) -> list[tuple[str, str | None]]:
+    """Returns each attempt's node and error. The last attempt counts for the node that the history names."""
+    attempts = [
+        (each["node"], None if ANSWER_FIELD in each or each["error"] in CAS_REJECTIONS else each["error"] or None)
+        for each in completion.get("attempts", ())
+    ]
+    return attempts or [(completion.get("node", ""), None)]

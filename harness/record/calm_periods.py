@@ -1,0 +1,78 @@
+"""Finds the *calm periods* of a run: the times in which no fault was in force.
+
+A fault is in force from its request until it has been undone, whether or not its nodes have opened their ports since.
+One that changes the membership is undone only once that is confirmed, since the members are restored meanwhile.
+
+A node's exit also begins a new calm period, because the store then has to recover again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import NamedTuple
+
+from splitbrain.harness.cluster import FINAL_PHASES, FaultProgress
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.admin.reconfiguration import LEAVING
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.util.units import NEVER_NS, SECOND
+
+RESTART_DELAY_NS = 5 * SECOND  # the longest that the supervisor leaves a node down after its exit
+
+
+class CalmPeriod(NamedTuple):
+    start_ns: int
+    end_ns: int  # `NEVER_NS` if it lasts until the end of the run
+    restart_ns: int  # The store's time to recover counts from here.
+
+
+def list_calm_periods(log: RunLog, without_fault: str = "") -> list[CalmPeriod]:
+    gaps, start_ns = [], 0
+    for since_ns, until_ns in sorted(_iter_times_in_force(log, without_fault)):
+        if since_ns > start_ns:
+            gaps.append((start_ns, since_ns))
+        start_ns = max(start_ns, until_ns)
+    if start_ns < NEVER_NS:
+        gaps.append((start_ns, NEVER_NS))
+    exits_ns = sorted({each.at_ns for each in log.nodes.recorded_exits})
+    periods = []
+    for start_ns, end_ns in gaps:
+        bounds = [start_ns, *(at_ns for at_ns in exits_ns if start_ns < at_ns < end_ns), end_ns]
+        for since_ns, until_ns in pairwise(bounds):
+            periods.append(CalmPeriod(since_ns, until_ns, since_ns + (RESTART_DELAY_NS if since_ns > start_ns else 0)))
+    return periods
+
+
+def measure_calm_ns(log: RunLog, start_ns: int, end_ns: int, without_fault: str = "") -> int:
+    """Returns the longest time between these two that the store had to recover without being disturbed."""
+    periods = list_calm_periods(log, without_fault)
+    return max([0, *(min(end_ns, each.end_ns) - max(start_ns, each.restart_ns) for each in periods)])
+
+
+def has_fault_in_force(log: RunLog) -> bool:
+    return any(until_ns == NEVER_NS for _, until_ns in _iter_times_in_force(log))
+
+
+def find_exiting_nodes(log: RunLog, now_ns: int) -> set[str]:
+    """Returns the nodes whose exits may still keep them down. The others have had their time to recover since."""
+    since_ns = now_ns - RESTART_DELAY_NS - log.max_outage_ns
+    return {*log.nodes.abandoned, *(each.event.node for each in log.nodes.recorded_exits if each.at_ns > since_ns)}
+
+
+def _iter_times_in_force(log: RunLog, without_fault: str = "") -> Iterator[tuple[int, int]]:
+    steps_by_fault: dict[str, list[FaultProgress]] = {}
+    for step in log.faults.steps:
+        steps_by_fault.setdefault(step.fault, []).append(step)
+    for fault in log.schedule:
+        steps = steps_by_fault.get(fault.id, [])
+        phases = {step.phase for step in steps}
+        if fault.id == without_fault or phases.isdisjoint({FaultPhase.REQUESTED, FaultPhase.INSTALLED}):
+            continue
+        changes_membership = FAULT_TYPES[fault.family].changes_membership and FaultPhase.INSTALLED in phases
+        if changes_membership or any(LEAVING in step.resolved for step in steps):
+            ends = {FaultPhase.HEAL_CONFIRMED}
+        else:
+            ends = {FaultPhase.HEALED, *FINAL_PHASES} - {FaultPhase.HEAL_FAILED}
+        yield steps[0].at, min((step.at for step in steps if step.phase in ends), default=NEVER_NS)
