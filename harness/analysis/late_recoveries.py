@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
 from splitbrain.harness.analysis.slowdowns import BUSY_SLOWDOWN, explain_delay
-from splitbrain.harness.analysis.slumps import Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.analysis.slumps import CHANCE, SUSPICIOUS_CHANCE, Share, Slump, SlumpDetector, is_slowness
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.record.calm_periods import measure_calm_ns
@@ -128,7 +128,7 @@ def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
             continue
         # Without any answer in between, the early failures are evidence too.
         outage = Share.of([reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns])
-        share = Share.of(late) if outage.answered else outage
-        if share.fraction < slump.usual.fraction / 2 and share.is_below(slump.usual):
+        share, chance = (Share.of(late), CHANCE) if outage.answered else (outage, SUSPICIOUS_CHANCE)
+        if share.fraction < slump.usual.fraction / 2 and share.is_below(slump.usual, chance):
             subject = f"{operations} failed at {node}" if node else f"{operations} operations failed"
             yield Delay(subject, start_ns, late[-1].invoked_ns - start_ns, node)

@@ -54,10 +54,10 @@ class _Writes:
             if write.f not in WRITING_OPERATIONS or value in by_value:
                 other_keys.add(key)
             by_value[value] = write
-        self._by_key.update({key: {} for key in other_keys})
+        self._by_key.update({key: {} for key in sorted(other_keys)})
 
     def may_be_behind(self, state: State, front: State) -> bool:
-        keys = (key for key in {*state, *front} if state.get(key) != front.get(key))
+        keys = (key for key in sorted({*state, *front}) if state.get(key) != front.get(key))
         return all(_may_precede(self._decode(state, key), self._decode(front, key)) for key in keys)
 
     def is_behind(self, state: State, front: State) -> bool:

@@ -535,7 +535,7 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
         ending=Ending(completed=True),
     )
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
-    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking})
+    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking}, SlumpDetector(log))
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
     assert {finding.promise for finding in findings if finding.is_violation} == {"eventually consistent"}
     assert format_findings_as_lines(analyze._collect_findings(log, RaftCheck(), [], {}))[0].startswith(
