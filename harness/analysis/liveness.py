@@ -63,6 +63,7 @@ SLOW_RULE = "slow"
 MIN_FAILED_UPDATES = 10
 # The last request of a wait is sent a little before its end.
 MIN_WAITED_SHARE = 0.8
+MIN_LOCAL_SHARE = 0.9
 NO_PROBE = (
     "after the final restart, reads did not return their earlier results in time",
     "the store may have waited for an update; add the workload register or append, which can send one",
@@ -256,15 +257,9 @@ def _doubt_external_cluster(log: RunLog) -> str | None:
 
 def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
     lasting = [] if down else [slump for slump in slumps.list_open_slumps() if _has_lasted(log, slump)]
-    # If all nodes are in a slump, the kind of operation is what has failed.
-    node_counts = Counter(slump.service.operations for slump in lasting if slump.service.node)
-    at_nodes = [
-        slump for slump in lasting if 0 < node_counts[slump.service.operations] < len(log.plan.topology.client_nodes)
-    ]
-    chosen = at_nodes or [slump for slump in lasting if not slump.service.node] or lasting
-    if not chosen:
+    if not lasting:
         return
-    slump = min(chosen, key=lambda each: (Share.of(each.replies).fraction > 0, each.service))
+    slump = _choose_cause(log, lasting)
     (operations, node), start_ns = slump.service, max(slump.replies[0].invoked_ns, log.last_heal_ns)
     replies = [reply for reply in slump.replies if reply.invoked_ns >= start_ns]
     share, end_ns = Share.of(replies), replies[-1].invoked_ns
@@ -282,6 +277,19 @@ def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> 
     doubt = "the store may only have become slower" if is_only_slower else _doubt_failures(log, start_ns, end_ns)
     rule, part = ("node", operations) if node else ("operation", operations.partition(" ")[2])
     yield _judge(log, rule, lines, doubt, part=part, node=node)
+
+
+def _choose_cause(log: RunLog, slumps: Sequence[Slump]) -> Slump:
+    """A sick node drags down the kinds of operation, and the reverse. Where the failures happened tells which it is."""
+    of_kinds = [slump for slump in slumps if not slump.service.node]
+    sick_nodes = {slump.service.node for slump in slumps} - {""}
+    places = [reply.node for slump in of_kinds for reply in slump.replies if reply.error is not None]
+    is_local = sum(node in sick_nodes for node in places) >= MIN_LOCAL_SHARE * len(places)
+    has_healthy_node = not sick_nodes.issuperset(log.plan.topology.client_nodes)
+    causes = (
+        of_kinds if of_kinds and not (is_local and has_healthy_node) else [each for each in slumps if each.service.node]
+    )
+    return min(causes, key=lambda slump: slump.service)
 
 
 def _has_lasted(log: RunLog, slump: Slump) -> bool:

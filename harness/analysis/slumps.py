@@ -54,6 +54,7 @@ class Service(NamedTuple):
 class Reply(NamedTuple):
     invoked_ns: int
     period: CalmPeriod
+    node: str  # of the last attempt
     error: str | None  # None for an answer
 
     @property
@@ -194,9 +195,9 @@ class SlumpDetector:
         self._count_joint_answers(operations, event, attempts)
         if period := self._find_period(invocation["t"], event["t"]):
             kind = f"{f} {operations}" if f == "txn" else f
-            self._add(Service(f"{workload.name} {kind}"), Reply(invocation["t"], period, error))
+            self._add(Service(f"{workload.name} {kind}"), Reply(invocation["t"], period, attempts[-1][0], error))
             for node, node_error in dict(attempts).items():
-                self._add(Service(operations, node), Reply(invocation["t"], period, node_error))
+                self._add(Service(operations, node), Reply(invocation["t"], period, node, node_error))
 
     def _is_stuck(self, workload: str, key: str) -> bool:
         return (workload, key) in self._streaks and self._streaks[workload, key].is_stuck
@@ -272,7 +273,7 @@ def _find_error(completion: Event) -> str | None:
 
 
 def _list_errors_by_node(completion: Event) -> list[tuple[str, str | None]]:
-    """Returns each attempt's node and error. The last attempt counts for the node that the history names."""
+    """Returns each attempt's node, and its error unless the node has answered."""
     attempts = [
         (each["node"], None if ANSWER_FIELD in each or each["error"] in CAS_REJECTIONS else each["error"] or None)
         for each in completion.get("attempts", ())

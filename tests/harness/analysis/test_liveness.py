@@ -1,0 +1,289 @@
+"""Tests each rule of liveness, and its opposite, with the real loop on a fake cluster in virtual time."""
+
+import itertools
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.cluster import (
+    CONFLICT_FIELD,
+    LEADER_FIELD,
+    STATUS_OK,
+    STATUS_REJECTED,
+    Completion,
+    Fault,
+    FaultProgress,
+    NodeEvent,
+    OperationAttempt,
+)
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
+from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.record.run_log import create_empty_run_log
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
+
+NODES = ("n1", "n2", "n3")
+HEAL_SECONDS = 4
+TIMEOUT_SECONDS = 2
+RUN_SECONDS = 6
+
+
+def kill(start_seconds, end_seconds, number=1):
+    return Fault(
+        f"kill-{number}", "kill", "kill", ("n2",), {"order": NODES}, start_seconds * SECOND, end_seconds * SECOND
+    )
+
+
+class Store(FakeCluster):
+    """`misbehave(request, node, seconds)` returns an attempt, or None for a correct one.
+
+    A client asks its own node, and goes on to the next one after a refusal.
+    """
+
+    def __init__(self, misbehave, port_seconds=0, exits=()):
+        super().__init__(NODES)
+        self.misbehave, self.port_seconds, self.lists = misbehave, port_seconds, {}
+        for node, seconds in exits:
+            fields = {"code": 1, "crashed": True, "starts_again": True, "last_lines": ["FATAL harmless"]}
+            self._schedule_report(
+                round(seconds * SECOND), NodeEvent(node, "process-exited", round(seconds * SECOND), fields)
+            )
+
+    def submit(self, request):
+        first = NODES.index(request.preferred_node) if request.preferred_node else request.worker % len(NODES)
+        attempts = []
+        for node in NODES[first:] + NODES[:first]:
+            attempts.append(self.misbehave(request, node, self.now() / SECOND) or self.serve(request, node))
+            if attempts[-1].status or attempts[-1].sent:
+                break
+        self._schedule_report(LATENCY_NS, Completion(request.worker, request.op, tuple(attempts)))
+
+    def serve(self, request, node):
+        if request.f != "transact":
+            return replace(correct_response(request, self._state), node=node)
+        steps = []
+        for f, key, value in request.value:
+            if f == "append":
+                self.lists[key] = [*self.lists.get(key, []), value]
+            steps.append([f, key, self.lists.get(key, []) if f == "r" else value])
+        return OperationAttempt(node, STATUS_OK, body={"value": steps})
+
+    def heal(self, fault):
+        """Like a real kill, this gives up waiting for the port after a while."""
+        seconds, resolved = min(self.port_seconds, 18), {"nodes": ["n2"]}
+        phase = FaultPhase.HEAL_CONFIRMED if seconds == self.port_seconds else FaultPhase.HEAL_UNCONFIRMED
+        self._schedule_report(0, FaultProgress(fault, FaultPhase.HEALED, self.now(), resolved))
+        end = FaultProgress(fault, phase, self.now() + seconds * SECOND, resolved, {"pids_listening": {}})
+        self._schedule_report(seconds * SECOND, end)
+
+
+def record(store, faults=None, *, declared=TIMEOUT_SECONDS, workload="register", load=None, seconds=RUN_SECONDS):
+    faults = (kill(HEAL_SECONDS - 1, HEAL_SECONDS),) if faults is None else faults
+    plan = Plan(
+        nodes=3, seconds=seconds, rate=60.0, concurrency=6, faults=(), scheduled_faults=faults, workloads=(workload,),
+        recovery_seconds=TIMEOUT_SECONDS,
+    )  # fmt: skip
+    log, recording = create_empty_run_log(plan, faults), MemoryRecording()
+    log.recovery.declared_timeout_seconds = declared
+    loop = create_run_loop_state(plan, store, recording, log, SilentProgress())
+    loop.measure_load = load and (lambda: load)
+    run_all_test_phases(loop)
+    log.history = recording.events
+    return log
+
+
+def judge(misbehave, *arguments, port_seconds=0, exits=(), **settings):
+    """Returns the outcome and the signatures, in one text."""
+    analysis = analyze_run(record(Store(misbehave, port_seconds, exits), *arguments, **settings))
+    names = dict.fromkeys(compute_finding_signature(each) for each in analysis.findings if each.is_failure)
+    return " ".join([analysis.outcome, *names])
+
+
+def error(node, text="internal error"):
+    return OperationAttempt(node, error=text)
+
+
+def refusal(node, **body):
+    return OperationAttempt(node, error="not now", sent=False, definite=True, body=body)
+
+
+def fail_share(share, make_attempt=error, kinds=("write",), start=HEAL_SECONDS, end=float("inf")):
+    draw = random.Random(1).random
+    return lambda request, node, seconds: (
+        make_attempt(node) if request.f in kinds and start <= seconds < end and draw() < share else None
+    )
+
+
+def fail_at_n2(make_attempt, start=HEAL_SECONDS, end=float("inf")):
+    return lambda _, node, seconds: make_attempt(node) if node == "n2" and start <= seconds < end else None
+
+
+def unreachable(node):
+    return OperationAttempt(node, error="connect-failed", sent=False)
+
+
+def test_correct_store_passes_without_further_load():
+    log = record(Store(fail_share(1, kinds=("read", "write", "cas"), start=HEAL_SECONDS - 1, end=HEAL_SECONDS + 0.5)))
+    assert analyze_run(log).outcome == "pass"
+    assert "updates" not in log.recovery.waited_ns
+
+
+@pytest.mark.parametrize("share", [0.8, 0.5, 0.35])
+def test_updates_that_fail_more_often_for_good_are_a_violation(share):
+    assert judge(fail_share(share)) == "violation liveness/operation/write"
+
+
+def test_slump_needs_no_fault():
+    assert judge(fail_share(0.8), ()) == "violation liveness/operation/write"
+
+
+def test_one_kind_of_update_is_not_hidden_by_another():
+    assert judge(fail_share(1, kinds=("cas",))) == "violation liveness/operation/cas"
+
+
+@pytest.mark.parametrize("share", [0.1, 0.3, 0.5])
+def test_store_that_has_always_failed_as_often_passes(share):
+    assert judge(fail_share(share, start=0)) == "pass"
+
+
+def test_slump_that_ends_in_time_passes():
+    assert judge(fail_share(0.8, end=HEAL_SECONDS + TIMEOUT_SECONDS - 0.3)) == "pass"
+
+
+@pytest.mark.parametrize(
+    "body, expected", [({CONFLICT_FIELD: True}, "pass"), ({}, "violation liveness/operation/write")]
+)
+def test_conflicts_are_answers_but_other_rejections_of_a_write_are_not(body, expected):
+    assert (
+        judge(fail_share(0.7, lambda node: OperationAttempt(node, STATUS_REJECTED, "no", definite=True, body=body)))
+        == expected
+    )
+
+
+@pytest.mark.parametrize("load, expected", [(0.5, "inconclusive liveness/operation/write"), (3.0, "pass")])
+def test_timeouts_accuse_nobody_and_a_busy_machine_explains_them(load, expected):
+    assert judge(fail_share(0.6, lambda node: error(node, "timeout")), load=load) == expected
+
+
+def test_busy_machine_explains_no_errors():
+    assert judge(fail_share(0.8), load=3.0) == "violation liveness/operation/write"
+
+
+@pytest.mark.parametrize("workload", ["register", "txn-list-append"])
+@pytest.mark.parametrize("end, expected", [(float("inf"), "violation liveness/key"), (RUN_SECONDS, "pass")])
+def test_key_that_stays_stuck_is_found_after_the_load_has_left_it(workload, end, expected):
+    updated, stuck = set(), []
+
+    def misbehave(request, node, seconds):
+        keys = {key for f, key, _ in request.value if f != "r"} if request.f == "transact" else {request.key}
+        if request.f == "read" or seconds >= end:
+            return None
+        if not stuck and seconds > 1:
+            stuck.extend(keys & updated)
+        updated.update(keys)
+        return error(node) if keys.intersection(stuck[:1]) else None
+
+    assert judge(misbehave, (), workload=workload) == expected
+
+
+def test_node_that_refuses_is_blamed_if_all_nodes_once_served():
+    assert judge(fail_at_n2(refusal)) == "violation liveness/node/reads"
+
+
+def test_node_that_redirects_is_not_blamed():
+    assert judge(fail_at_n2(lambda node: refusal(node, **{LEADER_FIELD: "n1"}))) == "pass"
+
+
+def test_node_that_refuses_is_not_blamed_if_the_nodes_took_turns():
+    def serve_at_leader(_request, node, seconds):
+        return None if node == NODES[min(int(seconds), 2)] else refusal(node)
+
+    assert judge(serve_at_leader) == "pass"
+
+
+def test_node_that_never_opens_its_port_is_a_violation():
+    assert judge(fail_at_n2(unreachable), port_seconds=1000) == "violation liveness/reads"
+
+
+@pytest.mark.parametrize(
+    "port_seconds, settings, expected",
+    [
+        (1, {}, "pass"),
+        (5, {}, "violation liveness/slow"),
+        (5, {"declared": None}, "inconclusive liveness/slow"),
+        (5, {"load": 4.0}, "inconclusive"),
+        (5, {"load": 1.5}, "violation liveness/slow"),
+    ],
+)
+def test_late_restart_counts_although_the_others_serve(port_seconds, settings, expected):
+    misbehave = fail_at_n2(unreachable, end=HEAL_SECONDS + port_seconds)
+    assert judge(misbehave, port_seconds=port_seconds, **settings) == expected
+
+
+@pytest.mark.parametrize("second_start, expected", [(8, "violation liveness/slow"), (5, "pass")])
+def test_time_counts_from_each_heal_while_no_other_fault_is_in_force(second_start, expected):
+    misbehave = fail_share(1, kinds=("read", "write", "cas"), start=3, end=7)
+    assert judge(misbehave, (kill(3, 4), kill(second_start, 9, number=2)), seconds=11) == expected
+
+
+def test_final_reads_are_no_longer_than_the_transactions_of_the_load():
+    def limit_steps(request, node, _seconds):
+        return error(node, "too many steps") if len(request.value) > 4 else None
+
+    assert judge(limit_steps, (), workload="txn-list-append") == "pass"
+
+
+@pytest.mark.parametrize("kinds, outcome", [(("members",), "inconclusive"), (("members", "add"), "violation")])
+def test_final_read_that_never_worked_accuses_only_a_store_that_has_stopped(kinds, outcome):
+    def misbehave(request, node, seconds):
+        return error(node) if request.f in kinds and (request.f == "members" or seconds > HEAL_SECONDS) else None
+
+    assert judge(misbehave, workload="set") == f"{outcome} liveness/reads"
+
+
+def test_exits_do_not_explain_an_outage_once_their_nodes_are_back():
+    outage = fail_share(1, kinds=("read", "write", "cas"))
+    assert judge(outage, (), exits=[("n2", 1), ("n3", 1)]) == "violation exit/FATAL harmless liveness/reads"
+
+
+def test_exits_explain_an_outage_while_they_keep_their_nodes_down():
+    exits = list(itertools.product(["n2", "n3"], range(HEAL_SECONDS, 60, 4)))
+    assert judge(fail_share(1, kinds=("read", "write", "cas")), (), exits=exits) == "violation exit/FATAL harmless"
+
+
+@pytest.mark.parametrize("start, blame", [(0, "the adapter is wrong:"), (2, "either the adapter is wrong or")])
+def test_adapter_that_keeps_raising_has_a_signature(start, blame):
+    raised = fail_share(
+        1, lambda node: OperationAttempt(node, error="x", body={"adapter_error": "KeyError: 'v'"}), start=start
+    )
+    finding = analyze_run(record(Store(raised), ())).findings[0]
+    assert (finding.is_unexplained, compute_finding_signature(finding)) == (True, "liveness/responses/KeyError")
+    assert blame in finding.evidence
+
+
+@pytest.mark.parametrize("share, count", [(0.03, 1), (0, 0)])
+def test_rare_unreadable_responses_are_a_caveat(share, count):
+    raised = fail_share(
+        share, lambda node: OperationAttempt(node, error="x", body={"adapter_error": "KeyError"}), ("read", "write")
+    )
+    analysis = analyze_run(record(Store(raised), seconds=12))
+    assert analysis.outcome == "pass"
+    assert sum("could not read" in caveat for caveat in analysis.caveats) == count
+
+
+def test_store_that_refuses_from_the_start_is_unexplained():
+    assert judge(fail_share(1, kinds=("cas",), start=0)) == "inconclusive liveness/load"
+
+
+def test_analysis_judges_liveness_anew():
+    log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5))
+    assert not log.findings
+    assert analyze_run(log).outcome == "violation"
+    log.recovery.declared_timeout_seconds = 10
+    assert analyze_run(log).outcome == "pass"
