@@ -184,8 +184,8 @@ def test_key_that_stays_stuck_is_found_after_the_load_has_left_it(workload, end,
         keys = {key for f, key, _ in request.value if f != "r"} if request.f == "transact" else {request.key}
         if request.f == "read" or seconds >= end:
             return None
-        if not stuck and seconds > 1:
-            stuck.extend(keys & updated)
+        if not stuck and seconds > 0.3:
+            stuck.extend(sorted(keys & updated, reverse=True))
         updated.update(keys)
         return error(node) if keys.intersection(stuck[:1]) else None
 
