@@ -11,7 +11,6 @@ import signal
 from collections import Counter
 from collections.abc import Generator
 
-import docker
 import hypothesis
 import pytest
 from docker.errors import DockerException
@@ -21,6 +20,7 @@ from xdist.workermanage import WorkerController
 
 from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from splitbrain.harness.config.user_workloads import _source_files_by_workload
+from splitbrain.harness.containers.docker_engine import create_client
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.sampling import THOROUGH
 
@@ -240,7 +240,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @functools.cache
 def docker_unavailable_reason() -> str | None:
     try:
-        client = docker.from_env(timeout=10)
+        client = create_client(timeout_seconds=10)
         try:
             client.ping()
         finally:

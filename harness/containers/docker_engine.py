@@ -9,7 +9,6 @@ from __future__ import annotations
 import ipaddress
 import os
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -68,7 +67,7 @@ def connect_to_engine() -> Engine:
     Raises `ClusterError` if the engine is unreachable.
     """
     try:
-        engine = DockerClient.from_env(timeout=API_TIMEOUT_SECONDS, environment=_environment_with_podman_fallback())
+        engine = create_client(API_TIMEOUT_SECONDS)
     except DockerException as error:
         raise ClusterError(_format_connection_error(error)) from error
     try:
@@ -81,13 +80,14 @@ def connect_to_engine() -> Engine:
 
 def choose_context_variables() -> dict[str, str]:
     """Splitbrain ignores Docker contexts. These variables make Docker's commands do so too."""
-    return {} if "DOCKER_HOST" in os.environ else {"DOCKER_CONTEXT": "default"}
+    return {} if os.environ.get("DOCKER_HOST") else {"DOCKER_CONTEXT": "default"}
 
 
-def _environment_with_podman_fallback() -> Mapping[str, str]:
-    if "DOCKER_HOST" in os.environ or os.access(DOCKER_SOCKET, os.F_OK) or not os.access(PODMAN_SOCKET, os.F_OK):
-        return os.environ
-    return {**os.environ, "DOCKER_HOST": f"unix://{PODMAN_SOCKET}"}
+def create_client(timeout_seconds: float) -> Engine:
+    """Always names the engine, since the SDK would otherwise follow the user's context, which may be a remote one."""
+    has_only_podman = os.access(PODMAN_SOCKET, os.F_OK) and not os.access(DOCKER_SOCKET, os.F_OK)
+    address = os.environ.get("DOCKER_HOST") or f"unix://{PODMAN_SOCKET if has_only_podman else DOCKER_SOCKET}"
+    return DockerClient.from_env(timeout=timeout_seconds, environment={**os.environ, "DOCKER_HOST": address})
 
 
 def _format_connection_error(error: Exception) -> str:

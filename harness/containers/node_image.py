@@ -17,14 +17,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from docker.client import DockerClient
 from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.bootstrap import extract_error_line, find_package_installers
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
-from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, format_engine_error
+from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, create_client, format_engine_error
 from splitbrain.harness.containers.images import (
     LABEL_PACKAGES,
     MACHINES_BY_DOCKER_ARCHITECTURE,
@@ -144,7 +143,7 @@ def _read_python_version(engine: Engine, base_tag: str) -> str:
 
 def _try_pull_image(tag: str) -> str | None:
     """Pulls an image, with a timeout. Returns None on success, or else an error message."""
-    client = DockerClient.from_env(timeout=REGISTRY_TIMEOUT_SECONDS)
+    client = create_client(REGISTRY_TIMEOUT_SECONDS)
     try:
         client.images.pull(tag)
     except APIError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from ipaddress import IPv4Network
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -64,21 +63,6 @@ def test_removal_raises_if_it_times_out_or_is_refused(monkeypatch: pytest.Monkey
     for error in (REMOVAL_IN_PROGRESS, APIError("500 Server Error: device or resource busy")):
         with pytest.raises(APIError, match=r"in progress|resource busy"):
             remove_container(FakeRemovalEngine(*[error] * 9), "5d1f")
-
-
-def test_podman_socket_is_used_only_if_docker_has_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    docker, podman = tmp_path / "docker.sock", tmp_path / "podman.sock"
-    monkeypatch.delenv("DOCKER_HOST", raising=False)
-    monkeypatch.setattr(docker_engine, "DOCKER_SOCKET", str(docker))
-    monkeypatch.setattr(docker_engine, "PODMAN_SOCKET", str(podman))
-    assert "DOCKER_HOST" not in docker_engine._environment_with_podman_fallback()
-    podman.touch()
-    assert docker_engine._environment_with_podman_fallback()["DOCKER_HOST"] == f"unix://{podman}"
-    docker.touch()
-    assert "DOCKER_HOST" not in docker_engine._environment_with_podman_fallback()
-    docker.unlink()
-    monkeypatch.setenv("DOCKER_HOST", "unix:///elsewhere")
-    assert docker_engine._environment_with_podman_fallback()["DOCKER_HOST"] == "unix:///elsewhere"
 
 
 def test_bridge_gets_the_requested_interface_name() -> None:

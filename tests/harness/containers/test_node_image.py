@@ -116,7 +116,7 @@ def test_pull_from_a_hanging_registry_times_out(monkeypatch: pytest.MonkeyPatch)
             self.closed = True
 
     hanging_client = HangingDockerClient()
-    monkeypatch.setattr(node_image.DockerClient, "from_env", lambda timeout: hanging_client)
+    monkeypatch.setattr(node_image, "create_client", lambda _timeout: hanging_client)
     assert node_image._try_pull_image("python:3.11-slim-bookworm") == "no response in 5 s"
     assert hanging_client.closed
 
