@@ -277,9 +277,12 @@ class ClusterError(Exception):
 class StartupError(ClusterError):
     """The nodes were started, but the cluster did not come up. `advice` assumes that the adapter is at fault."""
 
-    def __init__(self, symptom: str, advice: str = "") -> None:
+    def __init__(self, symptom: str, advice: str = "", *, is_lasting: bool = True) -> None:
+        """`is_lasting` is false if the adapter gave up at once, so that the cluster might still have come up."""
         super().__init__(symptom + advice)
         self.symptom = symptom
+        self.is_lasting = is_lasting
+        self.exits: list[NodeEvent] = []  # of its nodes, if no loop can read them from the cluster
 
 
 class IoUringRefusedError(ClusterError):

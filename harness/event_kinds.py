@@ -40,6 +40,9 @@ class EventKind(StrEnum):
     # Observations of the harness.
     PROCESS_EXITED = "process-exited"
     EXITED_IN_FAULT = "exited-in-fault"  # like PROCESS_EXITED, but a fault restarts the node
+    FAILED_OPENING = "failed-opening"  # the last exit of a node that never came back after a crash in its first start
+    WORKER_CRASHED = "worker-crashed"  # a process of the node other than its first
+    CRASHED_AT_SHUTDOWN = "crashed-at-shutdown"  # at the end of the run
     SERVES_AGAIN = "serves-again"  # after the node had exited by itself
     START_REFUSED = "refused"  # because a fault has damaged the node's files
     DISK_REPLACED = "disk-replaced"
@@ -53,4 +56,9 @@ class EventKind(StrEnum):
     OP_OK = "op-ok"
 
 
-EXIT_EVENTS = (EventKind.PROCESS_EXITED, EventKind.EXITED_IN_FAULT)
+EXIT_EVENTS = (
+    EventKind.PROCESS_EXITED,
+    EventKind.EXITED_IN_FAULT,
+    EventKind.WORKER_CRASHED,
+    EventKind.CRASHED_AT_SHUTDOWN,
+)

@@ -33,8 +33,7 @@ from splitbrain.harness.adapter_check.findings import AdapterFinding
 from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
-from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.node_startup import NodeNotServingError
+from splitbrain.harness.clusters.node_startup import NodeNotLaunchedError, NodeNotServingError
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.topology import generate_node_names
@@ -235,13 +234,14 @@ def _run_on_new_cluster(
     capabilities = msgspec.structs.replace(adapter.capabilities, has_leader=False)
     try:
         cluster = start_cluster(adapter=msgspec.structs.replace(adapter, capabilities=capabilities), folder=folder)
-    except NodeNotServingError as error:
+    except (NodeNotServingError, NodeNotLaunchedError) as error:
         location = capabilities.method_locations.get("command", "")
         log_folder = save_logs(folder, adapter)
         problem = f"command() ({location}) starts nodes that do not accept connections"
         if adapter.deployment:
             problem = "the services of the Compose file do not start"
-        raise ClusterError(f"{problem}: {error}; see {log_folder}") from error
+        error.args = (f"{problem}: {error}; see {log_folder}",)
+        raise
     try:
         fixture = CheckFixture(cluster, cancelled)
         result = run_adapter_check_steps(fixture, print_message, steps, confirmed_findings)

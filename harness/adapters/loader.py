@@ -184,6 +184,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     skip_requests: dict[str, str] = {}
     log_errors: tuple[str, ...] = ()
     log_ignore: tuple[str, ...] = ()
+    expected_crashes: tuple[str, ...] = ()
     has_local_state: bool = False
     """Whether the adapter has the method `local_state(node)`."""
     notes: tuple[str, ...] = ()
@@ -437,6 +438,7 @@ class _OptionalDeclarations(TypedDict):
     skip_requests: dict[str, str]
     log_errors: list[str]
     log_ignore: list[str]
+    expected_crashes: list[str]
     has_local_state: bool
     notes: list[str]
     protocol: ProtocolDeclaration | None
@@ -457,6 +459,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "skip_requests": optional_attributes.read_request_kinds(system, "skip_requests"),
             "log_errors": optional_attributes.read_log_patterns(system, "log_errors"),
             "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
+            "expected_crashes": optional_attributes.read_log_patterns(system, "expected_crashes"),
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
             "notes": optional_attributes.describe_ignored_attributes(system),
             "protocol": read_protocol_declaration(system),

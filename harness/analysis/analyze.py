@@ -7,7 +7,7 @@ saved run, also calls `check_workload_history`. So a history gets the same verdi
 |---|---|
 | `history_findings.py` | histories that break the store's consistency model |
 | `raft/` | broken invariants of Raft |
-| `node_exits.py`, `logged_errors.py` | exits of nodes, and errors in their logs, unless `excuses.py` applies |
+| `crashes.py` | exits of nodes and errors in their logs, by the rules of `excuses.py`; a cluster that never came up |
 | `liveness.py` | a healed cluster that does not serve |
 | `outages.py` | no progress under a sick leader, despite the adapter's promise |
 | `replica_comparison.py` | replicas that stay different |
@@ -30,12 +30,12 @@ from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
+from splitbrain.harness.analysis.crashes import check_crashes
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.late_recoveries import evaluate_recovery_times
 from splitbrain.harness.analysis.liveness import check_liveness
-from splitbrain.harness.analysis.logged_errors import find_logged_errors
-from splitbrain.harness.analysis.node_exits import check_for_unexpected_node_exits
+from splitbrain.harness.analysis.machine_shortages import blame_machine
 from splitbrain.harness.analysis.outages import check_outages
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
@@ -137,8 +137,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         log.findings += disks.findings
     if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_write_acked_by_minority(log)):
         log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
-    logs = find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *check_for_unexpected_node_exits(log)])
-    log.findings += logs.findings
+    crashes = check_crashes(log)
 
     slumps = SlumpDetector.from_log(log)
     criteria = [*evaluate_pass_criteria(log), *evaluate_recovery_times(log, slumps)]
@@ -146,15 +145,15 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
-    findings = _collect_findings(log, raft, criteria, verdicts, slumps)
+    findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes.exits)
     if not any(finding.is_violation for finding in findings) and (unmet := evaluate_durability_criteria(log)):
         criteria += unmet
-        findings = _collect_findings(log, raft, criteria, verdicts, slumps)
+        findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes.exits)
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
     failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
-    excused = _list_excused_crashes([*log.nodes.excused_crashes, *logs.excused], findings)
+    excused = _list_excused_crashes(crashes.excused, findings)
     symptoms: list[Finding] = []
     if any(finding.is_failure for finding in findings):
         facts = collect_run_facts(log, findings)
@@ -174,7 +173,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         symptoms,
         failures,
         excused,
-        logs.error_ranges,
+        crashes.error_ranges,
     )
 
 
@@ -243,11 +242,15 @@ def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | 
 
 
 def _collect_findings(
-    log: RunLog, raft: RaftCheck, criteria: list[PassCriterion], verdicts: dict[str, Verdict], slumps: SlumpDetector
+    log: RunLog,
+    raft: RaftCheck,
+    criteria: list[PassCriterion],
+    verdicts: dict[str, Verdict],
+    slumps: SlumpDetector,
+    exits: list[Finding],
 ) -> list[Finding]:
     """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
     infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-    exits = check_for_unexpected_node_exits(log)
     liveness_failures = check_liveness(log, slumps, {finding.node for finding in exits})
 
     findings = _history_findings_by_time(log, verdicts)
@@ -276,20 +279,8 @@ def _collect_findings(
         findings += _unmet_criteria_findings(criteria, is_alone=not findings)
     if not findings:
         return [_pass_finding(log)]
-    if log.machine.was_disk_full and log.capabilities.keeps_node_data:
-        findings = list(map(_blame_full_disk, findings))
+    findings = [blame_machine(log, finding) for finding in findings]
     return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
-
-
-def _blame_full_disk(finding: Finding) -> Finding:
-    """Without space, a correct node may exit, stall or fall behind. It still may not return wrong results."""
-    if not finding.is_violation or finding.check in {Check.HISTORY, Check.INVARIANT}:
-        return finding
-    evidence = (
-        "the disk with the results is nearly full: free some space or choose another place with --out."
-        f" That may explain this, at {finding.node or 'the cluster'}: {finding.evidence or finding.rule}"
-    )
-    return Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)
 
 
 def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list[Finding]:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
+from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.analysis.unreached_writes import describe_unreached_writes
@@ -112,8 +113,7 @@ def make_notes_about_disk_model(log: RunLog, violations: Sequence[Finding]) -> l
         headline = "a power cut was harsher than ext4 usually is, as POSIX allows; that may have caused the violation"
         notes.append("\n".join([headline, *lines]))
     # Many runtimes ask for io_uring and do without it, so a refusal alone does not explain an exit.
-    exits = [(node, end) for node, ends in log.nodes.exits.items() for end in ends if end.excuse is None]
-    exits += log.nodes.failed_starts.items()
+    exits = [(each.node, each) for each in NodeExits(log) if each.needs_restart]
     if any(
         node in log.faults.disks.io_uring_nodes and IO_URING_ERROR.search(str(mask_exit_details(end.fields)))
         for node, end in exits

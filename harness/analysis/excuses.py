@@ -1,24 +1,61 @@
-"""Decides whether a crash has an excuse: a reason why a correct node may crash in that way.
+"""The rules for crashes: which are explained, which are violations, and which are left for the user to decide.
 
-A crash is an exit that Splitbrain did not ask for, or an error report in a log. docs/oracles.md has the table of
-excuses. No excuse covers a member that is still down at the end, and every excused crash is recorded.
+A *crash* is an exit that Splitbrain did not ask for, or an error report in a log, of any process of a node. A *bug
+report* is a failed assertion or a memory error. An *abort* is a panic or SIGABRT: programs use it to assert, but also
+to give up. Any other exit is *plain*. A crash is set aside only on evidence, and the first rule that applies decides.
+
+**Explained.** The run can pass, and lists the crash with its *excuse*.
+
+1. The node's files were damaged, or a failpoint was told to crash it. Any crash may follow.
+2. The crash matches the adapter's `expected_crashes`, or names the error with which a fault failed a call. Neither
+   explains a memory error under a write fault: a store may give up on a full disk, but that one has mishandled it.
+3. It is no memory error, and names a timeout while the node's disk hung, or a network error while the node started.
+   No call fails on a hung disk, so only a watchdog has a reason to stop.
+4. It is no bug report, and
+   - the node was being removed; or
+   - it names the clock or a lease, and a clock was wrong; or
+   - the node was starting, and it names a peer or a lock. For an abort, a peer must really have been missing.
+5. It is a plain exit after a failed call, at a start without peers, or under `fails_fast`. An abort that is no panic
+   counts as plain under `fails_fast`, since watchdogs end that way. So does that of a worker, which has no last words.
+6. It was only logged, during the final shutdown, and is no memory error or explicit assertion. Threads stumble there.
+
+**Unexplained.** The run is inconclusive, and asks the user to declare or mark the crash. A correct store may do this,
+but nothing shows that it had to:
+
+7. Anything but a memory error after a failed call. Under `memory` that too, since even the stack cannot grow.
+8. A plain exit at a start or during any fault, and SIGKILL from an unknown sender.
+9. An abort under `fails_fast`, at the final shutdown, about a timeout during a fault, or at a start that lacks or names
+   a peer. On a hung disk, any abort that is no panic.
+10. An assertion about the clock while a clock was wrong, or an exception about a peer that ends a start.
+11. Anything but a memory error or an explicit assertion in a cluster that never came up: its command may be wrong.
+
+**Violation.** All the rest: other bug reports and aborts, and exits without a fault. No rule covers a member that keeps
+crashing until the end of the run (`exit_findings.py`). Only a measurement blames the machine (`machine_shortages.py`).
+
+For example, after a write has failed with ENOSPC, `panic: write wal: no space left on device` is explained,
+`panic: entry 88 was overwritten` is unexplained, and SIGSEGV is a violation. Without a fault, all three are violations.
 """
 
 from __future__ import annotations
 
 import re
+import signal
 from collections.abc import Sequence
+from enum import Enum, auto
 
 import msgspec
 
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
-from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNCHANGED
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import makes_leader_sick
+from splitbrain.harness.faults.crashes.point import FAILPOINT
+from splitbrain.harness.faults.process.memory import MEMORY
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
-from splitbrain.harness.nodes.crashes.record import CrashKind, Source
+from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION
+from splitbrain.harness.nodes.crashes.record import CrashKind
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, DISK_ERROR, NETWORK_ERROR, NO_MEMORY_ERROR
 from splitbrain.harness.record.fault_history import find_removed_nodes, is_clock_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import RunLog
@@ -26,21 +63,47 @@ from splitbrain.harness.util.units import SECOND
 
 # For how long a fault still counts after its end. For example, resetting a clock is another jump.
 EXCUSE_GRACE_NS = 2 * SECOND
-WORD_ABOUT_TIME = re.compile(
-    r"clock|skew|drift|systemtime|backward|expir|in the future|\b(time|timestamp|instant|ntp)\b(?![=.])"
-    r"|^(?!.*\b(two|both|twice|still)\b)(?=.*\blease\b).*"
-    r"(\blos[est]|renew|extend|keep.?alive|revoked|lapse|no longer|not found|timed? ?out|valid|stale|deadline|ended)",
+
+CLOCK = re.compile(
+    r"(?<!vector )(?<!logical )clock|skew|drift|systemtime|\btime\b.*(backward|future|jump)"
+    r"|^(?=.*\blease\b).*(\blost|expired|renew|stale|timed out)",
     re.IGNORECASE,
 )
-WORD_ABOUT_STALL = re.compile(
-    r"(?<![a-z])(stall|hung|hang|stuck|slow|took|too long|disk|f(data)?sync|i o\b|lease|fenc|semaphore)|(?-i:Stall)"
-    r"|timed?.?out|dead(line|man)|elapsed|expired|latency|(sync|flush|write).*(exceed|within)|not respond|unresponsive"
-    r"|watchdog|heartbeat|health|no progress|blocked|(?<!asleep - )deadlock|leader\w* lost|lost leader",
+LEASE = re.compile(r"\blease", re.IGNORECASE)
+TIMEOUT = re.compile(
+    r"watchdog|timed?.?out|deadline|elapsed|\bstall|\bhung\b|\bstuck\b|too long|no progress|\b\d[\d.]* ?(ms|s|sec\w*)\b"
+    r"|\blease\b.*(lost|expired)|lost.*\blease\b",
     re.IGNORECASE,
 )
+START_OBSTACLE = re.compile(
+    r"\bpeers?\b|quorum|no leader|\bjoin|connect|\breach|resolve|no such host|\block(ed|file)?\b",
+    re.IGNORECASE,
+)
+# Conditions, calls and paths: there, `timeout` or `clock` is only a name.
+SOURCE_CODE = re.compile(
+    r"(?<=Assertion )`[^`']*'|[\w.]+ ?([=!<>]=|[<>]|&&) ?[\w.]+|\S*/\S*\.\w+\S*|\S+\.\w+:\d+|^thread '.*?'"
+    r"|(?!socket\.|[\w.]*(Exception|Error)\b)(!|->|\b[a-z]+[._(])[a-z][\w.]*"
+)
+
+DECLARED = "the adapter expects it (`expected_crashes`)"
 FAILS_FAST = "the store may exit by design (`fails_fast`)"
-FAILED_START = "the node was still starting"
-EXCUSES_WITHOUT_FAULT = frozenset({FAILS_FAST, FAILED_START})
+FAILED_START = "the node could not start without its peers or a lock"
+EXCUSES_WITHOUT_FAULT = frozenset({DECLARED, FAILS_FAST, FAILED_START})
+
+
+class Answer(Enum):
+    EXPLAINED = auto()
+    UNEXPLAINED = auto()
+    VIOLATION = auto()
+
+
+class Judgment(msgspec.Struct, frozen=True):
+    answer: Answer
+    reason: str = ""  # the excuse, or why an unexplained crash is no violation
+
+    @property
+    def excuse(self) -> str | None:
+        return self.reason if self.answer is Answer.EXPLAINED else None
 
 
 class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,82 +111,192 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
     at_ns: int
     kind: CrashKind
     message: str
-    source: Source = Source.CRASH_REPORT  # of the message
-    is_reported_bug: bool  # The node's own output says that this is a bug, whether it exited or not.
-    has_served: bool
-    fails_fast: bool
-    exposed_to: Sequence[str]  # the faults that have made calls of this process fail, such as fsync or mmap
+    name: str = ""  # its signature, without the check
+    lead_in: str = ""  # the lines before the message that belong to the crash
+    exit_signal: int | None = None
+    is_only_logged: bool = False
+    is_worker: bool = False  # The node has outlived this process.
+    has_served: bool = True
+    is_starting: bool = False  # It has served for a moment at most.
+    is_at_shutdown: bool = False
+    fails_fast: bool = False
+    # The faults that have made calls of this process fail or hang. Another name is the start of a Compose project.
+    exposed_to: Sequence[str] = ()
+
+    @property
+    def is_plain(self) -> bool:
+        return self.kind is CrashKind.DELIBERATE_EXIT or (self.is_worker and self.kind is CrashKind.ABORT)
+
+    @property
+    def is_panic(self) -> bool:
+        return self.is_only_logged or bool(CRASH_LINE.search(self.message))
+
+    @property
+    def is_certain_bug(self) -> bool:
+        """A language's own check, such as Python's `KeyError`, also fails for a wrong setting or during a teardown."""
+        is_explicit_assertion = self.kind is CrashKind.ASSERTION and FAILED_ASSERTION.search(self.message)
+        return self.kind is CrashKind.MEMORY_ERROR or bool(is_explicit_assertion)
+
+    def names(self, cause: re.Pattern[str]) -> bool:
+        return any(cause.search(SOURCE_CODE.sub("", text)) for text in (self.message, self.lead_in))
 
 
-def find_excuse(log: RunLog, crash: CrashFacts) -> str | None:
-    # These two explain nearly every kind of crash, since some stores give up by an assertion or by SIGSEGV.
-    if crash.node in find_corrupted_nodes(log, crash.at_ns):
-        return "its files had been damaged"
-    for name in crash.exposed_to:
-        if excuse := _explain_by_exposure(log, name, crash):
-            return excuse
-    may_be_deliberate = crash.kind in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT}
-    if may_be_deliberate and (excuse := _explain_deliberate_exit(log, crash)):
-        return excuse
-    if crash.is_reported_bug:
+def judge_crash(log: RunLog, crash: CrashFacts) -> Judgment:
+    setting = _Setting(log, crash)
+    if excuse := _find_excuse_for_any_kind(setting, crash) or _find_excuse_for_giving_up(setting, crash):
+        return Judgment(Answer.EXPLAINED, excuse)
+    if doubt := _find_doubt(setting, crash):
+        return Judgment(Answer.UNEXPLAINED, doubt)
+    return Judgment(Answer.VIOLATION)
+
+
+def advise_on_unexplained_crash(judgment: Judgment, pattern: str) -> list[str]:
+    return [
+        f"a correct store may crash like this, since {judgment.reason}; but nothing shows that this was the cause",
+        f"if the store does so by design, add {pattern!r} to `expected_crashes` in the adapter",
+        "otherwise fix it, or mark it as known with `triage`",
+    ]
+
+
+def suggest_pattern(message: str) -> str:
+    """Returns a regular expression for the longest constant part of a message."""
+    return replace_special_characters(max(re.split(r"\S*[\d/]\S*", message), key=len).strip() or message)
+
+
+def replace_special_characters(text: str) -> str:
+    """A wildcard is easier to read than an escaped character."""
+    return re.sub(r"[\\.^$*+?{}\[\]|()]", ".", text)
+
+
+class _Setting:
+    """What had been done to the node and its cluster at the time of a crash."""
+
+    def __init__(self, log: RunLog, crash: CrashFacts) -> None:
+        self.log = log
+        self._crash = crash
+        self._since_ns = crash.at_ns - round(EXCUSE_GRACE_NS * log.time_scale)
+        self._steps: dict[str, list[FaultProgress]] = {}
+        for step in log.faults.steps:
+            if step.at <= crash.at_ns:
+                self._steps.setdefault(step.fault, []).append(step)
+        self.in_force = [fault for fault in log.schedule if self._is_in_force(self._steps.get(fault.id, ()))]
+        self.exposures = [fault for fault in log.schedule if fault.id in crash.exposed_to]
+        self.hung_disks = [fault for fault in self.exposures if makes_leader_sick(fault)]
+        self.failed_calls = [fault for fault in self.exposures if fault not in self.hung_disks]
+        self.is_compose_start = len(self.exposures) < len(crash.exposed_to)
+
+    def _is_in_force(self, steps: Sequence[FaultProgress]) -> bool:
+        if any(step.phase in FINAL_PHASES for step in steps):
+            return any(step.phase == FaultPhase.HEALED and step.at > self._since_ns for step in steps)
+        return bool(steps)
+
+    def _list_nodes(self, fault: Fault, field: str) -> set[str]:
+        return {node for step in self._steps.get(fault.id, ()) for node in step.resolved.get(field, ())}
+
+    def may_lack_peers(self) -> bool:
+        """A fault that has only killed this node leaves its peers alone."""
+        return self.is_compose_start or any(
+            len(self.log.plan.node_ids) > 1
+            and (self._list_nodes(fault, "nodes") != {self._crash.node} or not FAULT_TYPES[fault.family].kills_nodes)
+            for fault in self.in_force
+        )
+
+    def find_removal(self) -> Fault | None:
+        refused = {step.fault for step in self.log.faults.steps if step.evidence.get(MEMBERS_UNCHANGED)}
+        for fault in self.log.schedule:
+            removed = find_removed_nodes(self._steps.get(fault.id, ()))
+            if fault in self.in_force:
+                removed |= self._list_nodes(fault, LEAVING)
+                if FAULT_TYPES[fault.family].changes_membership:
+                    removed |= self._list_nodes(fault, "nodes")
+            if self._crash.node in removed and fault.id not in refused:
+                return fault
         return None
+
+    def describe_wrong_clock(self) -> str | None:
+        if fault := next(filter(is_clock_fault, self.in_force), None):
+            return f"a clock was wrong ({fault.id})"
+        steps = self.log.machine.clock_steps
+        if any(step.after_ns <= self._crash.at_ns and step.at_ns > self._since_ns for step in steps):
+            return "the host's clock had stepped"
+        return None
+
+
+def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> str | None:
+    """Applies the rules 1 to 3, and 6."""
+    is_damaged = any(FAULT_TYPES[fault.family].damages_files for fault in setting.exposures)
+    if is_damaged or crash.node in find_corrupted_nodes(setting.log, crash.at_ns):
+        return "its files had been damaged"
+    for fault in setting.exposures:
+        if fault.family == FAILPOINT.name and fault.parameters.get("act") == "crash":
+            return f"a failpoint was set to crash it ({fault.id})"
+    if crash.kind is CrashKind.MEMORY_ERROR and any(map(is_write_fault, setting.exposures)):
+        return None
+    patterns = setting.log.nodes.logs.expected_patterns if setting.log.nodes.logs else ()
+    if any(re.search(pattern, text) for pattern in patterns for text in (crash.message, crash.lead_in, crash.name)):
+        return DECLARED
+    for fault in setting.failed_calls:
+        if (NO_MEMORY_ERROR if fault.family == MEMORY.name else DISK_ERROR).search(f"{crash.lead_in}\n{crash.message}"):
+            return _describe_failed_calls(fault)
+    if setting.hung_disks and crash.kind is not CrashKind.MEMORY_ERROR and crash.names(TIMEOUT):
+        return f"its disk hung ({setting.hung_disks[0].id})"
+    if crash.is_starting and crash.kind is not CrashKind.MEMORY_ERROR and crash.names(NETWORK_ERROR):
+        return FAILED_START
+    if crash.is_at_shutdown and crash.is_only_logged and not crash.is_certain_bug:
+        return "the cluster was being shut down"
+    return None
+
+
+def _find_excuse_for_giving_up(setting: _Setting, crash: CrashFacts) -> str | None:
+    """Applies the rules 4 and 5."""
+    if crash.kind not in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT} or crash.exit_signal == signal.SIGKILL:
+        return None
+    if fault := setting.find_removal():
+        return f"it was being removed from the cluster ({fault.id})"
+    if (crash.names(CLOCK) or (crash.is_plain and crash.names(LEASE))) and (clock := setting.describe_wrong_clock()):
+        return clock
+    if crash.is_plain and setting.failed_calls:
+        return _describe_failed_calls(setting.failed_calls[0])
+    if crash.is_starting and crash.names(START_OBSTACLE) and (crash.is_plain or setting.may_lack_peers()):
+        return FAILED_START
+    if crash.is_plain and not crash.has_served and setting.may_lack_peers():
+        return FAILED_START
+    if crash.fails_fast and (crash.is_plain or not crash.is_panic):
+        return FAILS_FAST
+    return None
+
+
+def _find_doubt(setting: _Setting, crash: CrashFacts) -> str | None:
+    """Applies the rules 7 to 11."""
+    for fault in setting.failed_calls:
+        if crash.kind is not CrashKind.MEMORY_ERROR or fault.family == MEMORY.name:
+            return _describe_failed_calls(fault)
+    if crash.exit_signal == signal.SIGKILL:
+        return "another program may have sent SIGKILL"
+    if not crash.is_certain_bug and (setting.log.nodes.startup_failure or setting.is_compose_start):
+        return "the cluster was not up yet"
+    if not crash.has_served and not crash.is_certain_bug and not crash.is_panic and crash.names(START_OBSTACLE):
+        return "the node was still starting"
+    if crash.kind is CrashKind.ASSERTION and crash.names(CLOCK):
+        return setting.describe_wrong_clock()
+    if crash.kind in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT}:
+        return _find_doubt_about_giving_up(setting, crash)
+    return None
+
+
+def _find_doubt_about_giving_up(setting: _Setting, crash: CrashFacts) -> str | None:
     if crash.fails_fast:
         return FAILS_FAST
-    # A start may end in any exception, for example while its peers are down.
-    if not crash.has_served and crash.kind is not CrashKind.MEMORY_ERROR:
-        return FAILED_START
-    return None
+    if crash.is_at_shutdown:
+        return "the cluster was being shut down"
+    if not crash.has_served and (crash.is_plain or setting.may_lack_peers() or crash.names(START_OBSTACLE)):
+        return "the node was still starting"
+    if setting.hung_disks and not crash.is_panic:
+        return f"its disk hung ({setting.hung_disks[0].id})"
+    if not crash.is_plain and not crash.names(TIMEOUT):
+        return None
+    return f"a fault was in force ({setting.in_force[-1].id})" if setting.in_force else setting.describe_wrong_clock()
 
 
-def _explain_by_exposure(log: RunLog, name: str, crash: CrashFacts) -> str | None:
-    fault = next((fault for fault in log.schedule if fault.id == name), None)
-    if fault is None:
-        return FAILED_START  # of a Compose project
-    if makes_leader_sick(fault):
-        return f"its disk hung ({name})" if _may_come_from_watchdog(crash) else None
-    if crash.kind is CrashKind.MEMORY_ERROR and is_write_fault(fault):
-        return None  # A store may give up on a full disk, but this one has mishandled it.
-    return f"a fault was set to fail its calls ({name})"
-
-
-def _may_come_from_watchdog(crash: CrashFacts) -> bool:
-    """No call fails on a hung disk, so a panic or an assertion about anything else is a bug in the failover."""
-    if crash.kind is CrashKind.MEMORY_ERROR:
-        return False
-    has_given_reason = bool(crash.message) and crash.source < Source.LAST_ERROR
-    if crash.kind is CrashKind.DELIBERATE_EXIT or (crash.kind is CrashKind.ABORT and not has_given_reason):
-        return True
-    return WORD_ABOUT_STALL.search(error_signature(crash.message)) is not None
-
-
-def _explain_deliberate_exit(log: RunLog, crash: CrashFacts) -> str | None:
-    # Go and Rust also assert by panicking, so a clock explains only an abort that speaks of time.
-    words = error_signature(crash.message)
-    may_be_about_time = crash.kind is CrashKind.DELIBERATE_EXIT or WORD_ABOUT_TIME.search(words)
-    since_ns = crash.at_ns - round(EXCUSE_GRACE_NS * log.time_scale)
-    refused_removals = {step.fault for step in log.faults.steps if step.evidence.get(MEMBERS_UNCHANGED)}
-    for fault in log.schedule:
-        if fault.id in refused_removals:
-            continue
-        steps = [step for step in log.faults.steps if step.fault == fault.id and step.at <= crash.at_ns]
-        is_in_force = _is_in_force(steps, since_ns)
-        if crash.node in find_removed_nodes(steps) or (is_in_force and _has_removed(fault, steps, crash.node)):
-            return f"it was being removed from the cluster ({fault.id})"
-        if is_in_force and may_be_about_time and is_clock_fault(fault):
-            return f"a clock was wrong ({fault.id})"
-    if may_be_about_time and any(
-        step.after_ns <= crash.at_ns and step.at_ns > since_ns for step in log.machine.clock_steps
-    ):
-        return "the host's clock had stepped"
-    return None
-
-
-def _is_in_force(steps: Sequence[FaultProgress], since_ns: int) -> bool:
-    if any(step.phase in FINAL_PHASES for step in steps):
-        return any(step.phase == FaultPhase.HEALED and step.at > since_ns for step in steps)
-    return bool(steps)
-
-
-def _has_removed(fault: Fault, steps: Sequence[FaultProgress], node: str) -> bool:
-    fields = (LEAVING, "nodes") if FAULT_TYPES[fault.family].changes_membership else (LEAVING,)
-    return any(node in step.resolved.get(field, ()) for step in steps for field in fields)
+def _describe_failed_calls(fault: Fault) -> str:
+    return f"a fault was set to fail its calls ({fault.id})"

@@ -11,6 +11,7 @@ from bisect import bisect
 from functools import cached_property
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
+from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.diagnosis.node_roles import (
     DEPOSED_LEADER,
     FOLLOWER,
@@ -40,7 +41,7 @@ class NodeRoles:
         self._log = log
         outages = [(step, node) for step in list_logged_steps(log) if step.takes_nodes_down for node in step.nodes]
         self._restarts = [(step.end_ns, node) for step, node in outages if step.end_ns]
-        exits = [(at_ns, node) for node, times_ns in log.crash_times.items() for at_ns in times_ns]
+        exits = [(at_ns, node) for node, times_ns in NodeExits(log).list_crash_times().items() for at_ns in times_ns]
         kills = [(step.start_ns, node) for step, node in outages if step.start_ns]  # not those of the first start
         self.crashes = sorted([*kills, *exits, *self._restarts])  # when which node went down, or started again
         self._resignations = log.nodes.resignations

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.campaigns.jobs import (
     Job,
@@ -214,5 +213,5 @@ def _rebuild_run_log(run: RunFiles, plan: Plan) -> RunLog:
     ]
     for line in run.cluster_events:
         if line.get("kind") in EXIT_EVENTS and "excuse" not in line:
-            record_node_exit(log, NodeEvent(line["node"], line["kind"], line["t"], line), line["t"])
+            log.record_exit(NodeEvent(line["node"], line["kind"], line["t"], line), line["t"])
     return log

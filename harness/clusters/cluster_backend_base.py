@@ -85,6 +85,10 @@ class ClusterBackend:
         """Returns whether a starting node has passed the health check that its container defines, if there is one."""
         return True
 
+    def has_memory_limit(self, node: str) -> bool:
+        """Returns whether the kernel may kill the node for its own use of memory, while the machine has enough."""
+        return False
+
     def start_client_process(
         self, address: str, python_arguments: Sequence[str], streams: tuple[int, int, int]
     ) -> ProcessHandle:

@@ -181,6 +181,10 @@ class ComposeBackend(DockerBackend):
     def is_node_healthy(self, node: str) -> bool:
         return self._containers_by_instance[self._deployment.find_node(node)].health_problem is None
 
+    def has_memory_limit(self, node: str) -> bool:
+        service = self._deployment.service_of(self._deployment.find_node(node))
+        return bool(service.mem_limit or service.deploy.resources.limits.memory)
+
     def _take_over_files(self, temporary_folder: Path) -> None:
         """Makes the current user the owner of the containers' files, so that the user can read and delete them."""
         folders = [temporary_folder, *self.folder.glob("nodes/*/data")]

@@ -1,7 +1,7 @@
 """Starts the containers of a Compose project for the first time, in the order that `depends_on` gives.
 
 Many services exit if their database is not up yet. So a container that exits during this start-up is started again,
-provided that it has a restart policy. Such exits happen before the test, and do not count against the store.
+provided that it has a restart policy. The analysis judges such exits as those of a start without peers.
 """
 
 from __future__ import annotations

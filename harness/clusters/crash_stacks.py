@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,7 @@ class CrashStacks:
             return None
         self._folder = self._folder or Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
         stack_file = StackFile(self._folder / program.name)
-        stack_file.clear()
+        stack_file.create()
         return stack_file
 
     def close(self) -> None:
@@ -54,8 +55,15 @@ def describe_last_moments(node: ClusterNode, seconds_since_exit: float = 0.0) ->
     return {**details, "stack": msgspec.json.decode(msgspec.json.encode(stack))}
 
 
+def await_crash_stacks(nodes: Iterable[ClusterNode]) -> None:
+    """Lets the init processes of crashed nodes finish, since SIGKILL would hide their exit statuses."""
+    for node in nodes:
+        if node.stack_file and node.stack_file.has_crash():
+            node.await_exit()
+
+
 def quote_stack(node: ClusterNode) -> str:
-    """Returns a clause for the error of a cluster that has not come up, and so records no events."""
+    """Returns a clause for the error of a cluster that has not come up."""
     if not (stack := _read_stack(node)):
         return ""
     names = [frame.function or f"{Path(frame.module).name}+{frame.offset:#x}" for frame in stack.frames]

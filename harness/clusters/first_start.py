@@ -19,7 +19,6 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.analysis.node_exits import FAILED_OPENING, record_node_exit
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.clusters.crash_stacks import describe_last_moments
 from splitbrain.harness.config.plan import Plan
@@ -31,6 +30,7 @@ from splitbrain.harness.disk.crash_point_coverage import (
     NodePhase,
 )
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.crashes.crash import CRASH
@@ -193,8 +193,10 @@ class FirstStartCrash(FirstStart):
         log.faults.steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
         log.faults.steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))
         if self._failed_start is not None:
-            record_node_exit(log, self._failed_start, 0)
+            log.record_exit(self._failed_start, 0)
             log.final.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
+        elif log.nodes.startup_failure:
+            log.nodes.startup_failure += f"\nbefore that, {self.describe_crash()}; {FIRST_START_ADVICE}"
         elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
             log.add_infrastructure_error(f"before that, {self.describe_crash()}; {FIRST_START_ADVICE}")
 
@@ -214,7 +216,7 @@ class FirstStartCrash(FirstStart):
         node.forbid_exit(self._fault.id)
         if node.is_down:
             fields = {"code": node.runtime.exit_status(), **describe_last_moments(node)}
-            self._failed_start = NodeEvent(node.name, FAILED_OPENING, 0, fields)
+            self._failed_start = NodeEvent(node.name, EventKind.FAILED_OPENING, 0, fields)
             context.on_unexpected_exit(node)
 
     def _await_trap_or_startup(self, node: ClusterNode, disks: Disks) -> None:

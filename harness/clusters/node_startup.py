@@ -20,6 +20,11 @@ NODE_START_TIMEOUT_SECONDS = 20.0
 ROLE_START_TIMEOUT_SECONDS = 60.0
 NODE_START_POLL_SECONDS = 0.02
 READINESS_CHECK_SECONDS = 2.0
+NOT_LAUNCHED_STATUSES = (126, 127)  # of a shell, of the dynamic loader, and of the init process
+
+
+class NodeNotLaunchedError(ClusterError):
+    """A node's program is missing or cannot be executed, so the store is not to blame."""
 
 
 class NodeNotServingError(StartupError):

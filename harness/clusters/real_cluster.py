@@ -34,17 +34,23 @@ from splitbrain.harness.cluster import (
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
-from splitbrain.harness.clusters.crash_stacks import CrashStacks, describe_last_moments
+from splitbrain.harness.clusters.crash_stacks import CrashStacks, await_crash_stacks, describe_last_moments
 from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
 from splitbrain.harness.clusters.log_tailer import LogTailer
 from splitbrain.harness.clusters.nemesis import Nemesis
-from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS, NodeStartup
+from splitbrain.harness.clusters.node_startup import (
+    NODE_START_TIMEOUT_SECONDS,
+    NOT_LAUNCHED_STATUSES,
+    NodeNotLaunchedError,
+    NodeStartup,
+)
 from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
 from splitbrain.harness.clusters.output_masking import mask_cluster_output
 from splitbrain.harness.clusters.port_monitor import PortMonitor
 from splitbrain.harness.clusters.request_kinds import has_changed_data, is_update
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
+from splitbrain.harness.clusters.worker_crashes import WorkerCrashMonitor
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -62,7 +68,11 @@ from splitbrain.harness.nodes.cluster_node import (
     NodeProgram,
     NodeRuntime,
 )
+from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.output import STDOUT
+from splitbrain.harness.stacks.stack_file import WorkerCrash
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -118,6 +128,7 @@ class RealCluster:
         self.backend = backend
         self.event_latency_ns = EVENT_FILE_LATENCY_NS if adapter.capabilities.events else LEADER_POLL_LATENCY_NS
         self.nodes: dict[str, ClusterNode] = {}
+        self.exit_events: list[NodeEvent] = []  # also those that come too early or too late for `poll`
         self.now = reports.now
         self.poll = reports.poll
         self._reports = reports
@@ -132,6 +143,7 @@ class RealCluster:
         self._idle_after_ns = round(LOAD_IDLE_AFTER_NS * max(1.0, adapter.capabilities.client_timeout_seconds))
         self._load_until_ns = self._idle_after_ns
         self._supervisor: NodeSupervisor | None = None
+        self._worker_crashes: WorkerCrashMonitor | None = None
         self._closed = threading.Event()
         self._node_starting = threading.Event()
         # The functions that stop the harness's background threads and processes. At shutdown they are called in reverse
@@ -151,6 +163,8 @@ class RealCluster:
             if is_failed_start and was_io_uring_refused:
                 hint = "the store asked for io_uring, which Splitbrain blocks in runs with disk faults"
                 raise IoUringRefusedError(f"{hint}, and did not start: {error}") from error
+            if isinstance(error, StartupError):
+                self._explain_startup_error(error)
             if isinstance(error, AdapterError):
                 raise ClusterError(f"the adapter {adapter.name} failed: {error}") from error
             if isinstance(error, OSError | HostError):
@@ -159,9 +173,16 @@ class RealCluster:
 
     # --- Starting the cluster ---
 
+    def _explain_startup_error(self, error: StartupError) -> None:
+        """Adds the nodes' exits. Raises a plain `ClusterError` if a program could not even be launched."""
+        if any(event.fields["code"] in NOT_LAUNCHED_STATUSES for event in self.exit_events):
+            raise NodeNotLaunchedError(str(error)) from error
+        error.exits = self.exit_events
+
     def _start_cluster(self, workers: int, first_start: FirstStart) -> None:
         self.client_processes = self.backend.client_processes = self._start_client_processes(workers)
         self._create_nodes(first_start)
+        self._worker_crashes = WorkerCrashMonitor(self.nodes.values(), self._report_worker_crash)
         self._startup = NodeStartup(self.nodes, self.topology, self.adapter.capabilities, self.backend)
         first_start.arm_crash_trap(self.backend.disks)
         if self.backend.disks:
@@ -199,9 +220,8 @@ class RealCluster:
             self.client_processes.call_adapter(self.topology.client_nodes[0], "begin", seconds=timeout_seconds)
         except AdapterError as error:
             # A `begin` that gives up at once does not show that the cluster would not have come up.
-            if time.monotonic() - started < NODE_START_TIMEOUT_SECONDS:
-                raise
-            raise StartupError(f"the adapter {self.adapter.name} failed: {error}") from error
+            is_lasting = time.monotonic() - started >= NODE_START_TIMEOUT_SECONDS
+            raise StartupError(f"the adapter {self.adapter.name} failed: {error}", is_lasting=is_lasting) from error
 
     @property
     def _must_poll_for_leader(self) -> bool:
@@ -481,8 +501,36 @@ class RealCluster:
         if self._supervisor:
             fields["starts_again"] = True
             self._supervisor.schedule_restart(node, has_served=node.has_served)
+        self._report_exit(NodeEvent(node.name, EventKind.PROCESS_EXITED, self.now(), fields))
         self._startup.record_unexpected_exit(node.name, fields["code"])
-        self._reports.add(NodeEvent(node=node.name, kind=EventKind.PROCESS_EXITED, at=self.now(), fields=fields))
+
+    def _report_exit(self, event: NodeEvent) -> None:
+        self.exit_events.append(event)
+        self._reports.add(event)
+
+    def _report_worker_crash(self, node: ClusterNode, crash: WorkerCrash) -> None:
+        fields = {
+            "code": crash.status,
+            "crashed": node.has_served,
+            "fails_fast": self.topology.role_of(node.name).fails_fast,
+            "exposed_to": sorted(node.exposed_to),
+            "output": [],  # The node's last lines may be those of any process.
+            "stack": msgspec.json.decode(msgspec.json.encode(crash.stack)),
+        }
+        self._report_exit(NodeEvent(node.name, EventKind.WORKER_CRASHED, self.now(), fields))
+
+    def _report_shutdown_crashes(self, nodes: Collection[ClusterNode], since: float) -> None:
+        """Correct programs exit with all kinds of statuses after SIGTERM, so only a crash signal or report counts."""
+        for node in nodes:
+            status = node.runtime.exit_status()
+            exit_signal = find_exit_signal(status)
+            if not status or exit_signal not in {None, *CRASH_SIGNALS} or self._is_exit_due_to_tracing(node):
+                continue
+            node.exited_at = since
+            fields = {**self._describe_exit(node), "exposed_to": sorted(node.exposed_to)}
+            crash = read_crash(fields)
+            if exit_signal or (crash.source is Source.CRASH_REPORT and crash.kind is not CrashKind.DELIBERATE_EXIT):
+                self._report_exit(NodeEvent(node.name, EventKind.CRASHED_AT_SHUTDOWN, self.now(), fields))
 
     def _is_exit_due_to_tracing(self, node: ClusterNode) -> bool:
         return self.tracer.claim_exit(node.name, is_trap=node.output.has_reported_trap())
@@ -494,7 +542,7 @@ class RealCluster:
         if self._supervisor is None:
             fields["crashed"] = False  # Until the cluster is up, every exit is a failed start.
         ago_ns = 0 if node.exited_at is None else round((time.monotonic() - node.exited_at) * SECOND)
-        self._reports.add(NodeEvent(node.name, EventKind.EXITED_IN_FAULT, self.now() - ago_ns, fields))
+        self._report_exit(NodeEvent(node.name, EventKind.EXITED_IN_FAULT, self.now() - ago_ns, fields))
 
     def _describe_exit(self, node: ClusterNode) -> dict[str, Any]:
         fails_fast = self.topology.role_of(node.name).fails_fast
@@ -503,6 +551,7 @@ class RealCluster:
             "code": node.runtime.exit_status(),
             "crashed": node.has_served and not fails_fast,
             "fails_fast": fails_fast,
+            "has_memory_limit": self.backend.has_memory_limit(node.name),
             "at_start": not node.has_served or exited_at - node.serving_since < STABLE_AFTER_SECONDS,
             **describe_last_moments(node, time.monotonic() - exited_at),
         }
@@ -518,16 +567,22 @@ class RealCluster:
     def _shutdown_steps(self) -> Iterator[CleanupStep]:
         """Yields the steps of the shutdown in order. No step depends on the success of an earlier step."""
         nodes = list(self.nodes.values())
+        running, since = [node for node in nodes if not node.is_down], time.monotonic()
         for node in nodes:
             yield f"stopping {node.name}", node.terminate
         yield from reversed(self._cleanup_stack)
         if self.backend.starts_nodes:
             runtimes = [node.runtime for node in nodes if node.start_count]
             yield "waiting for the nodes to stop", partial(await_graceful_stop, runtimes)
+            yield "waiting for the stacks of crashes", partial(await_crash_stacks, running)
         for node in nodes:
             yield f"killing {node.name}", node.kill
         for node in nodes:
             yield f"waiting for {node.name} to exit", node.await_exit
+        if self._worker_crashes:
+            yield "reading the crashes of workers", self._worker_crashes.close
+        if self.backend.starts_nodes:
+            yield "reading the last crashes", partial(self._report_shutdown_crashes, running, since)
         yield from self.backend.teardown_steps()
         yield "stopping the tracer", self.tracer.close
         yield "removing the stack files", self._crash_stacks.close

@@ -27,6 +27,7 @@ from splitbrain.harness.stacks import (
     traced_process,
     unwinder,
 )
+from splitbrain.harness.stacks.traced_process import WORKERS_SUFFIX
 
 PYTHON_MOUNT_POINT = "/.splitbrain"
 SOCKET_MOUNT_POINT = "/.splitbrain-disk"
@@ -80,7 +81,8 @@ def build_container_launch_settings(
         binds[str(disk_socket_folder)] = {"bind": SOCKET_MOUNT_POINT, "mode": "ro,z"}
         socket_path = f"{SOCKET_MOUNT_POINT}/{SOCKET_FILE_NAME}"
     if stack_path:
-        binds[str(stack_path)] = {"bind": STACK_MOUNT_POINT, "mode": "rw,z"}
+        for suffix in ("", WORKERS_SUFFIX):
+            binds[f"{stack_path}{suffix}"] = {"bind": STACK_MOUNT_POINT + suffix, "mode": "rw,z"}
         command = (node_init_process.STACK_FILE_OPTION, STACK_MOUNT_POINT, *command)
     # Keep LD_PRELOAD from affecting the launcher script that starts the store. A preloaded library such as jemalloc is
     # built for the image's C library, but the launcher runs with a copy of the host's C library. The launcher sets the

@@ -10,7 +10,6 @@ from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.polling import wait_before_retry
 from splitbrain.harness.record.calm_periods import has_fault_in_force
-from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
 
@@ -20,13 +19,13 @@ def await_members(loop: LoopState) -> None:
     log.nodes.down = loop.list_down_nodes(responders)
     if has_fault_in_force(log) or log.nodes.abandoned:
         # The run cannot pass, and that may be what keeps a node down.
-        log.nodes.down = [node for node in log.nodes.down if node in log.nodes.failed_starts]
+        log.nodes.down = [node for node in log.nodes.down if loop.exits.find_lasting_exit(node)]
         return
-    if not (awaited := _list_awaited_nodes(log)):
+    if not (awaited := _list_awaited_nodes(loop)):
         return
     loop.progress.print_message(f"waiting for {join_with_and(awaited)} to come up and stay up")
     deadline_ns = loop.new_recovery_deadline()
-    while _list_awaited_nodes(log) and loop.can_wait_until(deadline_ns):
+    while _list_awaited_nodes(loop) and loop.can_wait_until(deadline_ns):
         wait_before_retry(loop, deadline_ns)
         log.nodes.down = loop.list_down_nodes(responders)
         if not log.nodes.down:  # The last crash may have lost data, or the next read may repeat it.
@@ -34,6 +33,11 @@ def await_members(loop: LoopState) -> None:
             log.nodes.down = loop.list_down_nodes(responders)
 
 
-def _list_awaited_nodes(log: RunLog) -> list[str]:
-    reported = {*log.crash_times, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
+def _list_awaited_nodes(loop: LoopState) -> list[str]:
+    log = loop.log
+    reported = {
+        *loop.exits.list_crash_times(),
+        *log.nodes.abandoned,
+        *(node for _, node in log.final.unresponsive_nodes),
+    }
     return [node for node in log.nodes.down if node not in reported]

@@ -60,7 +60,7 @@ class LoopCluster:
 
     def count_disruptions(self) -> int:
         log = self._loop.log
-        return len(log.nodes.elections) + sum(map(len, log.crash_times.values()))
+        return len(log.nodes.elections) + sum(map(len, self._loop.exits.list_crash_times().values()))
 
     def wait_before_retry(self, deadline_ns: int) -> None:
         wait_before_retry(self._loop, deadline_ns)

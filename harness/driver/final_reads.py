@@ -192,7 +192,7 @@ def _read_in_overtime(loop: LoopState, reads: list[Op], served: set[tuple[ReadId
     log = loop.log
     missing = list_missing_reads(loop, reads, served)
     silent_nodes = {read.node for read in missing} - {ANY_NODE}
-    exiting_nodes = find_exiting_nodes(log, loop.elapsed_ns()).intersection(log.crash_times)
+    exiting_nodes = find_exiting_nodes(log, loop.elapsed_ns()).intersection(loop.exits.list_crash_times())
     if silent_nodes and silent_nodes <= find_corrupted_nodes(log) | exiting_nodes:
         return False
     workloads = {read.op.workload for read in missing}
@@ -228,7 +228,7 @@ def _read_until_served(
         round_start_ns = loop.elapsed_ns()
         # Stop retrying if all required reads have succeeded. Also stop if the remaining reads are all for nodes that
         # keep crashing, or that have already missed their recovery deadline.
-        if {read.node for read in pending} <= overdue_nodes | loop.log.crash_looping_nodes(started_at_ns):
+        if {read.node for read in pending} <= overdue_nodes | loop.exits.find_crash_looping_nodes(started_at_ns):
             break
         # Pause before retrying the reads that failed. `await_and_handle_cluster_events` is no use as a pause, because
         # it returns as soon as any node reports an event.

@@ -51,7 +51,7 @@ def run_final_restart(loop: LoopState, final_results: Results) -> None:
 def _find_obstacle(loop: LoopState, reads: list[Op], final_results: Results) -> str | None:
     """A restart must not repair a failure, or turn an inconclusive run into a pass."""
     log = loop.log
-    if log.findings or log.crash_times or loop.has_found_violation():
+    if log.findings or loop.has_node_failure() or loop.exits.list_crash_times() or loop.has_found_violation():
         return "the run had failed already"
     is_unavailable = (
         log.final.unread_keys or log.final.unresponsive_nodes or log.nodes.down or log.recovery.stuck_workloads

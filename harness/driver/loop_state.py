@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.live_rules import SlumpDetector
+from splitbrain.harness.analysis.live_rules import NodeExits, SlumpDetector
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
@@ -164,20 +165,28 @@ class LoopState:
     def survivor_timeout_ns(self) -> int:
         return round(SURVIVOR_TIMEOUT_SHARE * self.log.recovery_timeout_ns)
 
+    @cached_property
+    def exits(self) -> NodeExits:
+        return NodeExits(self.log)
+
+    def has_node_failure(self) -> bool:
+        """Returns whether a node has exited for good or has broken an invariant. Either ends the run."""
+        return self.log.has_node_failure or (bool(self.log.nodes.recorded_exits) and self.exits.has_ended_run())
+
     def is_cluster_lost(self) -> bool:
         """Returns whether a node's failure has ended the run, or nothing has succeeded in all the time allowed."""
         if self.log.nodes.abandoned:
             first_ns, last_ns = self.outage_ns or (0, 0)
             if last_ns - first_ns >= self.survivor_timeout_ns or not self.nodes_expected_to_serve():
                 return True
-        return self.has_given_up or self.log.has_node_failure
+        return self.has_given_up or self.has_node_failure()
 
     def should_stop_load(self) -> bool:
         """Returns whether clients should stop early: a violation was found, or a node has failed or keeps crashing."""
         log = self.log
-        if log.nodes.exits:
+        if log.nodes.recorded_exits:
             window_start_ns = self.elapsed_ns() - round(CRASH_LOOP_WINDOW_NS * log.time_scale)
-            if log.crash_looping_nodes(window_start_ns):
+            if self.exits.find_crash_looping_nodes(window_start_ns):
                 return True
         return log.ending.stopped_at_violation or self.is_cluster_lost()
 

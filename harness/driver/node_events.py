@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.analysis.failed_starts import is_start_hopeless, list_failed_starts, may_be_waiting
-from splitbrain.harness.analysis.node_exits import record_node_exit
+from splitbrain.harness.analysis.live_rules import list_failed_starts, should_abandon
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.loop_state import LoopState
@@ -44,8 +43,9 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
                     f"a term went back: {event.node} claimed to lead in term {event.fields['term']} at"
                     f" {at_ns / SECOND:.1f} s, after a leader had claimed term {earlier_term}"
                 )
-        case EventKind.PROCESS_EXITED | EventKind.EXITED_IN_FAULT:
-            line = record_node_exit(loop.log, event, at_ns).timeline_line
+        case EventKind.PROCESS_EXITED | EventKind.EXITED_IN_FAULT | EventKind.WORKER_CRASHED:
+            loop.log.record_exit(event, at_ns)
+            line = list(loop.exits)[-1].timeline_line
             _abandon_if_hopeless(loop, event.node, at_ns)
         case EventKind.RESIGNED:
             loop.log.nodes.resignations.append((at_ns, event.node))
@@ -66,23 +66,14 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
 
 def _abandon_if_hopeless(loop: LoopState, node: str, at_ns: int) -> None:
     log = loop.log
-    if node in log.nodes.abandoned or not is_start_hopeless(log, node):
-        return
-    if log.nodes.exits[node][-1].excuse and any(
-        _may_come_up(loop, peer) for peer in loop.list_down_nodes(log.plan.node_ids) if peer != node
-    ):
+    if not should_abandon(loop.exits, node, lambda: loop.list_down_nodes(log.plan.node_ids)):
         return
     if not log.nodes.abandoned:
         log.caveats.append(f"not checked: liveness, because Splitbrain stopped restarting {node}")
     log.nodes.abandoned[node] = at_ns
     loop.stop_restarting(node)
-    count = len(list_failed_starts(log, node))
+    count = len(list_failed_starts(loop.exits, node))
     loop.progress.print_message(f"{node} has failed to start {count} times in the same way; going on without it")
-
-
-def _may_come_up(loop: LoopState, node: str) -> bool:
-    starts = list_failed_starts(loop.log, node)
-    return node not in loop.log.nodes.abandoned and (not starts or may_be_waiting(loop.log, node))
 
 
 def _update_longest_failover(loop: LoopState) -> None:

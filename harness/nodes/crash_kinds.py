@@ -9,6 +9,7 @@ from typing import Any
 
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
 from splitbrain.harness.nodes.crashes.runtimes.native import REDIS_ASSERTION
+from splitbrain.harness.nodes.error_lines import is_mild
 
 SHELL_SIGNAL_OFFSET = 128  # A shell reports a death by signal N as the exit code 128 + N. Python reports it as -N.
 SHELL_SIGNAL_EXIT_CODES = range(SHELL_SIGNAL_OFFSET + 1, SHELL_SIGNAL_OFFSET + 32)
@@ -40,7 +41,7 @@ def classify_crash(crash: Crash, fields: Mapping[str, Any]) -> CrashKind:
     text = crash.message
     if crash.source is not Source.CRASH_REPORT:  # A wrapper or a handler may add lines after the error.
         text = "\n".join([text, fields.get("first_error", ""), *fields.get("last_lines", ())[-LAST_WORDS_LINES:]])
-    if FAILED_ASSERTION.search(text):
+    if any(FAILED_ASSERTION.search(line) and not is_mild(line) for line in text.split("\n")):
         return CrashKind.ASSERTION
     if exit_signal in MEMORY_SIGNALS and REDIS_PANIC in text:
         return CrashKind.ABORT

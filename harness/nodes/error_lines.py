@@ -14,12 +14,17 @@ MAX_QUOTE_LENGTH = 400
 PATH_OR_CHARACTER = re.compile(r"/[^\s:,;()\[\]\"']+|.")
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 
-HOST_ERROR = re.compile(
-    r"no space left on device|cannot allocate memory|too many open files|out of memory|bad_alloc"
-    r"|newosproc|failed to (create new OS|spawn) thread|unable to create (new )?native thread|can't start new thread",
+# How programs and runtimes quote ENOSPC and EIO, and ENOMEM with its consequences.
+DISK_ERROR = re.compile(
+    r"no space left|ENOSPC|StorageFull|disk (is )?full|input/output error|\bEIO\b|\bi/o error"
+    r"|\b(errno|os error|error number)\W{1,3}(5|28)\b",
     re.IGNORECASE,
 )
-"""Matches errors which show that the machine ran out of a resource, so that the store is not at fault."""
+NO_MEMORY_ERROR = re.compile(
+    r"out ?of ?memory|ENOMEM|MemoryError|bad_alloc|(cannot|failed to|unable to) allocate|allocat\w+ .*fail"
+    r"|pthread_create|newosproc|(create|spawn|start) (new )?(OS |native )?thread",
+    re.IGNORECASE,
+)
 
 NETWORK_ERROR = re.compile(
     r"connection ?(refused|reset|aborted|closed)|broken ?pipe|timed? ?out|(host|network) ?(is )?unreachable"

@@ -13,10 +13,12 @@ import msgspec
 
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal, get_last_line
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
-from splitbrain.harness.nodes.crashes.record import Source
+from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.crashes.released import read_released_details
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
+    CRASH_LINE,
+    FATAL_LEVEL,
     JSON_STACK_TRACE,
     NETWORK_ERROR,
     TAIL_LINES,
@@ -34,6 +36,8 @@ TAIL_BYTES = 1 << 20
 LAST_LINE_SECONDS = 1.0
 QUOTING_DETAILS = ("last_lines", "first_error", "handler_report", "cause")
 QUOTED_LINES = 3
+LEAD_IN_LINES = 2
+LEAD_IN_MATCH_LENGTH = 20  # A message may be joined from several lines.
 MAX_LINE_LENGTH = 400
 
 
@@ -45,6 +49,7 @@ class OutputSpan(msgspec.Struct, frozen=True):
     end: int
     served: bool  # `served` is true if the process ever accepted connections.
     exposed_to: tuple[str, ...] = ()  # see `NodeOutput.mark_exposure`
+    is_shutdown: bool = False  # It was written while the cluster was being shut down.
 
 
 class NodeOutput:
@@ -175,6 +180,24 @@ def quote_exit(fields: Mapping[str, Any]) -> str:
     if crash.source is Source.EARLIER_ERROR and not crash.site and crash.last_words[-1] not in crash.message:
         return f"{crash.message} (and then: {crash.last_words[-1]})"
     return crash.message
+
+
+def find_lead_in(fields: Mapping[str, Any]) -> str:
+    """Returns the lines just before a crash report that give its reason, as a logger's do before it panics.
+
+    A panic or an assertion has a message of its own, so only a fatal line can belong to it.
+    """
+    crash = read_crash(fields)
+    if crash.source is not Source.CRASH_REPORT or not crash.message:
+        return ""
+    has_own_message = crash.kind is not CrashKind.ABORT or CRASH_LINE.search(crash.message)
+    for stream in fields.get("output", ()):
+        lines = [line for line in stream["lines"] if line.strip()]
+        for index in reversed(range(len(lines))):
+            if crash.message[:LEAD_IN_MATCH_LENGTH] in lines[index]:
+                before = [JSON_STACK_TRACE.sub("", line) for line in lines[max(0, index - LEAD_IN_LINES) : index]]
+                return "\n".join(line for line in before if not has_own_message or FATAL_LEVEL.search(line))
+    return ""
 
 
 def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:

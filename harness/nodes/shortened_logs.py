@@ -5,6 +5,7 @@ from __future__ import annotations
 import mmap
 import re
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import NamedTuple
 
 GAP = re.compile(rb"\n\[(\d+) bytes were left out here\]\n")
@@ -35,3 +36,13 @@ def iter_kept_parts(content: bytes | mmap.mmap) -> Iterator[KeptPart]:
         yield KeptPart(start, gap_start, shift)
         start, shift = gap_end, shift + size - (gap_end - gap_start)
     yield KeptPart(start, len(content), shift)
+
+
+def measure_original_size(path: Path) -> int:
+    """Returns the size that a log had before it was shortened, or 0 if it is missing."""
+    try:
+        with path.open("rb") as file:
+            *_, last = iter_kept_parts(file.read(MAX_SHORTENED_BYTES))
+        return path.stat().st_size + last.shift
+    except FileNotFoundError:
+        return 0

@@ -13,6 +13,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from splitbrain.harness.cluster import FINAL_PHASES, FaultProgress
+from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import FAULT_TYPES
@@ -58,7 +59,9 @@ def has_fault_in_force(log: RunLog) -> bool:
 def find_exiting_nodes(log: RunLog, now_ns: int) -> set[str]:
     """Returns the nodes whose exits may still keep them down. The others have had their time to recover since."""
     since_ns = now_ns - RESTART_DELAY_NS - log.max_outage_ns
-    return {*log.nodes.abandoned, *(each.event.node for each in log.nodes.recorded_exits if each.at_ns > since_ns)}
+    events = [each.event for each in log.nodes.recorded_exits if each.at_ns > since_ns]
+    without_outage = {EventKind.WORKER_CRASHED, EventKind.CRASHED_AT_SHUTDOWN}
+    return {*log.nodes.abandoned, *(event.node for event in events if event.kind not in without_outage)}
 
 
 def _iter_times_in_force(log: RunLog, without_fault: str = "") -> Iterator[tuple[int, int]]:

@@ -20,6 +20,7 @@ from splitbrain.harness.cluster import (
     ClusterCapabilities,
     Fault,
     FaultProgress,
+    NodeEvent,
     cluster_capabilities,
 )
 from splitbrain.harness.config.plan import CHAOS, Plan
@@ -31,6 +32,7 @@ from splitbrain.harness.faults.catalog import (
 from splitbrain.harness.faults.process.hold_records import list_held_places
 from splitbrain.harness.faults.scheduling.schedule import postpone_faults, update_fault_parameters
 from splitbrain.harness.faults.targets import find_role_targeted_by_fault
+from splitbrain.harness.nodes.crashes.exit_reader import attach_crash
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.subjects import (
     Ending,
@@ -40,6 +42,7 @@ from splitbrain.harness.record.subjects import (
     Machine,
     Nodes,
     Operations,
+    RecordedExit,
     Recovery,
     Times,
 )
@@ -123,16 +126,8 @@ class RunLog(msgspec.Struct):
         )
 
     @property
-    def crash_times(self) -> Mapping[str, list[int]]:
-        """Returns the times of the exits without an excuse, for each node that has any."""
-        times = {
-            node: [each.at_ns for each in exits if each.excuse is None] for node, exits in self.nodes.exits.items()
-        }
-        return {node: times_ns for node, times_ns in times.items() if times_ns}
-
-    @property
     def has_node_failure(self) -> bool:
-        """Returns whether a node has exited permanently or has violated an invariant. Either ends the run."""
+        """Returns whether a finding about a node has ended the run. Those for exits exist only in the analysis."""
         return any(finding.check in NODE_FAILURE_CHECKS for finding in self.findings)
 
     def elections_in(self, role: RoleLayout) -> list[tuple[int, str, int]]:
@@ -157,20 +152,20 @@ class RunLog(msgspec.Struct):
         """Maps each phase that the fault has reached, such as "healed", to the latest record of that phase."""
         return {step.phase: step for step in self.faults.steps if step.fault == fault_id}
 
-    def crash_looping_nodes(self, since_ns: int) -> set[str]:
-        """Returns the nodes that have crashed at least `CRASH_LOOP_EXITS` times since `since_ns`."""
-        return {
-            node
-            for node, times in self.crash_times.items()
-            if sum(at_ns >= since_ns for at_ns in times) >= CRASH_LOOP_EXITS
-        }
-
     def findings_of_checks(self, *checks: Check) -> list[Finding]:
         return [finding for finding in self.findings if finding.check in checks]
 
     def add_infrastructure_error(self, message: str) -> None:
         """Records a failure of the host, the adapter or the harness, for which the store is not to blame."""
         self.findings.append(Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message))
+
+    def record_exit(self, event: NodeEvent, at_ns: int) -> RecordedExit:
+        nodes, event = self.nodes, msgspec.structs.replace(event, fields=attach_crash(event.fields))
+        recorded = RecordedExit(
+            event, at_ns, len(self.faults.steps), len(self.findings), list(nodes.refused_starts), nodes.failover_seconds
+        )
+        nodes.recorded_exits.append(recorded)
+        return recorded
 
     # --- Changes to the schedule ---
 

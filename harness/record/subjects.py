@@ -7,6 +7,7 @@ names are a format, and a new field needs a default.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,6 @@ from splitbrain.harness.cluster import (
     FaultProgress,
     NodeEvent,
 )
-from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.holds.place_coverage import PlaceCounts
@@ -25,17 +25,8 @@ from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.record.client_errors import FailedOperation
 
 
-class NodeExit(msgspec.Struct, frozen=True):
-    """An unexpected exit of a node, meaning that no fault killed it. The harness restarted the node afterwards."""
-
-    at_ns: int
-    fields: dict[str, Any]  # `fields` holds the fields of the `process-exited` event.
-    name: str = ""  # equal for exits with the same cause
-    excuse: str | None = None
-
-
 class RecordedExit(msgspec.Struct):
-    """An exit event, and what the log knew at that moment. Exits are judged at once, since they steer the run."""
+    """The end of a process that Splitbrain did not ask for, and what the log knew at that moment."""
 
     event: NodeEvent
     at_ns: int
@@ -43,12 +34,10 @@ class RecordedExit(msgspec.Struct):
     finding_count: int
     refused_starts: list[str]
     failover_seconds: float
-    excuse: str | None = None
 
     @property
     def timeline_line(self) -> dict[str, Any]:
-        line = {"t": self.at_ns, "node": self.event.node, "kind": self.event.kind, **self.event.fields}
-        return {**line, "excuse": self.excuse} if self.excuse else line
+        return {"t": self.at_ns, "node": self.event.node, "kind": self.event.kind, **self.event.fields}
 
 
 class NodeLogs(msgspec.Struct, frozen=True):
@@ -63,6 +52,7 @@ class NodeLogs(msgspec.Struct, frozen=True):
     # The errors that each node has logged since it was last started. They are collected only if some node is
     # unresponsive.
     last_errors: dict[str, list[str]] = {}
+    expected_patterns: tuple[str, ...] = ()  # the adapter's `expected_crashes`
 
 
 class Recovery(msgspec.Struct):
@@ -159,10 +149,8 @@ class Nodes(msgspec.Struct):
     failover_seconds: float = 0.0  # the longest time that the cluster took to replace an absent leader
     # The nodes that refused to start because their disk was corrupted. Such a refusal is not a violation.
     refused_starts: list[str] = []
-    recorded_exits: list[RecordedExit] = []  # the source of `exits`, `excused_crashes` and `failed_starts`
-    exits: dict[str, list[NodeExit]] = {}  # by node; without the excused ones that a fault or a removal deals with
-    excused_crashes: list[ExcusedCrash] = []
-    failed_starts: dict[str, NodeExit] = {}  # each member's last excused exit, which counts if the node stays down
+    recorded_exits: list[RecordedExit] = []
+    startup_failure: str | None = None  # what was seen, if the nodes were launched but the cluster did not come up
     # When the loop stopped restarting each of these; see `harness/analysis/failed_starts.py`.
     abandoned: dict[str, int] = msgspec.field(default_factory=dict, name="abandoned_nodes")
     down: list[str] = msgspec.field(default_factory=list, name="down_nodes")  # at the end of the run
@@ -179,6 +167,12 @@ class Nodes(msgspec.Struct):
     resource_samples: list[dict[str, Any]] = []
 
 
+class Shortage(StrEnum):
+    OOM_KILL = "oom-kill"
+    LOW_MEMORY = "low-memory"
+    STALL = "stall"
+
+
 class Machine(msgspec.Struct):
     """What was measured on the host."""
 
@@ -186,6 +180,7 @@ class Machine(msgspec.Struct):
     worst_stall_ns: int = 0  # the longest delay between a planned and an actual wake-up of the harness
     loads: list[tuple[int, float]] = []  # (time, runnable threads for each core)
     was_disk_full: bool = False  # or nearly so, when the run ended
+    shortages: list[tuple[int, Shortage]] = []  # with their times
 
 
 class Expectations(msgspec.Struct):

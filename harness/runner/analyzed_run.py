@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.record.run_log import RunLog
@@ -32,11 +33,11 @@ def join_analysis(folder: Path, metadata: Mapping[str, Any], log: RunLog, analys
         "caveats": analysis.caveats,
     }
     run = assemble_run(folder, _as_json({**metadata, **verdict}), _as_json(list_check_results(analysis)))
-    exits = {(each.at_ns, each.event.node, each.event.kind): each for each in log.nodes.recorded_exits}
+    exits = {(each.at_ns, each.node, each.recorded.event.kind): each for each in NodeExits(log)}
     timeline = []
     for line in run.cluster_events:
-        if recorded := exits.get((line["t"], line.get("node", ""), line.get("kind", ""))):
-            timeline.append(mask_exit_details(recorded.timeline_line))
+        if judged := exits.get((line["t"], line.get("node", ""), line.get("kind", ""))):
+            timeline.append(mask_exit_details(judged.timeline_line))
         elif not _is_from_analysis(line):
             timeline.append(line)
     return msgspec.structs.replace(run, cluster_events=[*timeline, *list_violation_timeline_lines(log, analysis)])

@@ -1,15 +1,17 @@
 """Tests the adapter before a run, and then starts the cluster, runs the test on it, and shuts it down.
 
-Every failure in these steps is recorded in the run log as an infrastructure error. The history that was recorded until
-then is still analyzed, because it may contain a violation.
+A cluster that does not come up is recorded for the analysis, since the store may be the reason. Any other failure in
+these steps is an infrastructure error. The history until then is still analyzed, because it may contain a violation.
 """
 
 from __future__ import annotations
 
 import copy
 import logging
+import time
 from collections.abc import Callable, Iterable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
@@ -21,6 +23,7 @@ from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_u
 from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
 from splitbrain.harness.clusters.capacity_monitor import StoreFullError
 from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
+from splitbrain.harness.clusters.host_monitor import HostMonitor
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import find_traceback_location_in_files
@@ -38,6 +41,7 @@ from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
 from splitbrain.harness.runner.external_session import ExternalSession, record_full_store
+from splitbrain.harness.runner.late_exits import record_late_exits
 from splitbrain.harness.runner.real_cluster_session import (
     CLUSTER_OPENERS,
     choose_cluster_start_function,
@@ -85,12 +89,17 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
         return {"skipped": True, "checks": 0, "notes": [], "warnings": [ADAPTER_CHECK_SKIPPED_WARNING], "seconds": 0.0}
     if plan.cluster not in CLUSTER_OPENERS:
         return None
+    monitor = HostMonitor()
     try:
         open_cluster = choose_cluster_start_function(plan.cluster, adapter)
         result = check_adapter_unless_cached(adapter, open_cluster, progress.print_message, plan.nodes)
     except ClusterError as error:
-        log.add_infrastructure_error(str(error))
+        _record_run_error(log, None, error)
         return None
+    finally:
+        shortages = monitor.close()
+        if log.nodes.startup_failure:
+            log.machine.shortages = [(0, kind) for _, kind in shortages]
     if result is None:
         return None
     for finding in result.findings:
@@ -123,6 +132,7 @@ def run_scenario_on_cluster(
     open_session = SESSION_OPENERS.get(plan.cluster, ExternalSession)
     fault_types = {*log.faults.types, *_list_possible_fault_types(log, search_history)}
     failed_start: str | None = None
+    monitor = HostMonitor()
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points, plan.seed)
@@ -147,10 +157,10 @@ def run_scenario_on_cluster(
         log.ending.interrupted = True
         progress.print_message("interrupted: ending the faults, stopping the cluster, and checking the history so far")
     except Exception as error:  # noqa: BLE001 - the history so far must be analyzed, whatever has failed
-        if isinstance(error, StartupError) and first_start.describe_crash():
+        if isinstance(error, StartupError) and error.is_lasting and first_start.describe_crash():
             failed_start = error.symptom
         else:
-            _record_run_error(log, error)
+            _record_run_error(log, folder.path, error)
     finally:
         log.machine.was_disk_full = is_disk_nearly_full(folder.path)  # Closing the cluster frees space.
         if streaming_checks is not None:
@@ -162,15 +172,26 @@ def run_scenario_on_cluster(
         first_start.record_failed_opening(log)
         if session is not None:
             session.record_state_after_shutdown()
+        _record_shortages(log, monitor, session)
     if failed_start and not log.ending.interrupted:
         inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types)
         judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
 
 
-def _record_run_error(log: RunLog, error: Exception) -> None:
-    """Records an exception that has ended a run as an infrastructure error."""
-    if isinstance(error, StoreFullError):
+def _record_shortages(log: RunLog, monitor: HostMonitor, session: ClusterSession | None) -> None:
+    shortages = monitor.close()
+    if not log.capabilities.is_deterministic:
+        now_ns = session.cluster.now() - log.times.start_ns if session else 0
+        log.machine.shortages = [(at_ns - time.monotonic_ns() + now_ns, kind) for at_ns, kind in shortages]
+
+
+def _record_run_error(log: RunLog, folder: Path | None, error: Exception) -> None:
+    """Records an exception that has ended a run, or the adapter check before the run has a folder."""
+    if isinstance(error, StartupError):
+        log.nodes.startup_failure = str(error)
+        record_late_exits(log, folder, error.exits)
+    elif isinstance(error, StoreFullError):
         record_full_store(log, error)
     elif isinstance(error, ClusterError):
         log.add_infrastructure_error(str(error))

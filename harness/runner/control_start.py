@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from splitbrain.harness.analysis.liveness import FIRST_START_RULE
+from splitbrain.harness.cluster import StartupError
 from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.first_leader import await_first_leader
@@ -25,7 +26,7 @@ CONTROL_FOLDER = "control-start"
 def judge_failed_first_start(
     inputs: SessionInputs, open_session: Callable[[SessionInputs], ClusterSession], symptom: str
 ) -> None:
-    """Makes the control start, and adds a violation or an infrastructure error to the run's log."""
+    """Makes the control start, and records in the run's log what it has shown."""
     log, crash = inputs.log, inputs.first_start.describe_crash()
     inputs.progress.print_message("the cluster did not come up; starting another one without the crash, as a control")
     try:
@@ -33,8 +34,14 @@ def judge_failed_first_start(
     except KeyboardInterrupt:
         log.ending.interrupted = True
     except Exception as error:  # noqa: BLE001 - the run must still get its result files
-        log.add_infrastructure_error(f"{symptom}, after {crash}")
-        log.add_infrastructure_error(f"the cluster in {CONTROL_FOLDER}/ failed without that crash, too: {error}")
+        lines = [
+            f"{symptom}, after {crash}",
+            f"the cluster in {CONTROL_FOLDER}/ failed without that crash, too: {error}",
+        ]
+        if isinstance(error, StartupError):
+            log.nodes.startup_failure = "\n".join(lines)
+        else:
+            log.add_infrastructure_error("; ".join(lines))
     else:
         lines = [
             "the cluster did not come up after a crash",

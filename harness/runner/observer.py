@@ -11,6 +11,7 @@ from typing import Any
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
+from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
@@ -127,7 +128,9 @@ class _Observer:
         for step in self._steps:
             if step.start_ns:
                 yield from ((each, step.start_ns - RECORDING_DELAY_NS) for each in self._list_step_conditions(step))
-        for exits_ns in log.crash_times.values():  # For what follows, a node's own crash is as good as a kill.
+        for exits_ns in (
+            NodeExits(log).list_crash_times().values()
+        ):  # For what follows, a node's own crash is as good as a kill.
             yield from ((Condition(ConditionKind.FAULT, KILL), at_ns + RECORDING_DELAY_NS) for at_ns in exits_ns)
 
     def _list_suspects(self, finding: Finding) -> Iterator[Condition]:

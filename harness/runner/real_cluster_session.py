@@ -8,7 +8,6 @@ from functools import partial
 from splitbrain.harness.adapter_check.conformance import ClusterOpener
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.analysis.logged_errors import record_node_log_positions
 from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
@@ -21,7 +20,10 @@ from splitbrain.harness.clusters.shared_folders import format_shared_folder_warn
 from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.loop import run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.nodes.output import NodeOutput
+from splitbrain.harness.record.node_logs import record_log_positions, record_shutdown_output
 from splitbrain.harness.runner.cluster_session import SessionInputs
+from splitbrain.harness.runner.late_exits import record_late_exits
 
 CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
 """Maps each kind of cluster for which Splitbrain starts real nodes to the function that starts the nodes."""
@@ -40,6 +42,7 @@ class RealClusterSession:
     def __init__(self, inputs: SessionInputs, open_cluster: Callable[..., RealCluster]) -> None:
         self._log = inputs.log
         self._adapter = inputs.adapter
+        self._folder = inputs.folder
         plan = inputs.scenario.plan
         open_cluster = partial(
             open_cluster,
@@ -94,15 +97,19 @@ class RealClusterSession:
         except AdapterError as error:
             raise ClusterError(f"the adapter {self._adapter.name} failed: {error}") from error
 
+    @property
+    def _outputs(self) -> dict[str, NodeOutput]:
+        return {name: node.output for name, node in self.cluster.nodes.items()}
+
     def record_state_before_shutdown(self) -> None:
-        """Records where each node's log ends, so that errors logged during the shutdown do not count as violations."""
-        outputs = {name: node.output for name, node in self.cluster.nodes.items()}
-        record_node_log_positions(self._log, outputs, self._adapter.capabilities, self.cluster.now())
+        record_log_positions(self._log, self._outputs, self.cluster.now())
         if disks := self.cluster.backend.disks:
             self._log.faults.disks = disks.collect_observations()
 
     def record_state_after_shutdown(self) -> None:
-        """Records the restarts and the holds, for the search history, and the cluster's caveats."""
+        """Records the last crashes, the restarts and the holds, and the cluster's caveats."""
+        record_shutdown_output(self._log, self._outputs)
+        record_late_exits(self._log, self._folder, self.cluster.exit_events)
         self._log.caveats += self.cluster.backend.list_caveats()
         self._log.faults.places = self.cluster.context.place_coverage.copy_added_counts()
         self._log.nodes.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())

@@ -15,6 +15,8 @@ from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashe
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.output import STDERR, STDOUT
+from splitbrain.harness.nodes.shortened_logs import measure_original_size
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE
@@ -51,13 +53,14 @@ def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _:
     stored, log = read_run(folder), read_run_log(folder)
     if len(log.history) < 2 * len(log.operations.completions):
         raise UsageError(f"the history of {folder.name} was deleted or cut short, so it cannot be analyzed again")
+    lost_logs = _replace_lost_logs(log, stored)
     register_user_workloads(log.plan)
     if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
         resolve_plan(log.plan)
     analysis = analyze_run(log, print_message)
     analysis.caveats += [line for line in stored.metadata.get("caveats", ()) if line.startswith(MASKING_CAVEAT)]
     current = join_analysis(folder, stored.metadata, log, analysis)
-    return Reanalysis(stored, current, list(_list_gaps(folder, log)))
+    return Reanalysis(stored, current, list(_list_gaps(folder, log, lost_logs)))
 
 
 def outline_verdict(run: RunFiles) -> list[str]:
@@ -76,12 +79,29 @@ def outline_verdict(run: RunFiles) -> list[str]:
 
 
 def _outline_finding(finding: Finding) -> list[str]:
-    name = compute_finding_signature(finding) if finding.is_store_failure else finding.check
+    name = compute_finding_signature(finding) if finding.is_failure else finding.check
     details = "\n".join(format_finding_for_terminal(finding)).splitlines()
     return [f"{finding.outcome}: {name}", *(f"    {line}" for line in details)]
 
 
-def _list_gaps(folder: Path, log: RunLog) -> Iterator[str]:
+def _replace_lost_logs(log: RunLog, stored: RunFiles) -> list[Path]:
+    """Returns the logs that hold less than the run recorded. The stored findings of their nodes take their place."""
+    lost = []
+    for node, spans in log.nodes.logs.spans.items() if log.nodes.logs else ():
+        sizes = {span.path: span.end for span in spans}
+        if paths := [path for path, size in sizes.items() if measure_original_size(path) < size]:
+            lost += paths
+            spans.clear()
+            findings = (*stored.findings, *stored.symptoms)
+            own = (each for each in findings if each.check == Check.LOG and each.node == node)
+            log.findings += (msgspec.structs.replace(each, explained_by="", link="") for each in own)
+    return lost
+
+
+def _list_gaps(folder: Path, log: RunLog, lost_logs: list[Path]) -> Iterator[str]:
+    if lost_logs:
+        names = ", ".join(str(path.relative_to(folder)) for path in lost_logs)
+        yield f"logs were emptied or removed, so the errors that the first analysis found in them still count: {names}"
     if log.nodes.data_dir is None and (folder / "checks/disks.json").exists():
         yield "the nodes' disks were not compared again, since the run has not kept them"
     left_out = folder / "nodes" / LEFT_OUT_FILE

@@ -35,7 +35,12 @@ def mask_run_log(log: RunLog) -> RunLog:
     return replace(
         log,
         findings=list(map(_mask_finding, log.findings)),
-        nodes=replace(log.nodes, recorded_exits=exits, logs=node_logs),
+        nodes=replace(
+            log.nodes,
+            recorded_exits=exits,
+            logs=node_logs,
+            startup_failure=log.nodes.startup_failure and mask_secrets(log.nodes.startup_failure),
+        ),
     )
 
 

@@ -35,6 +35,7 @@ from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_c
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
 from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.node_logs import record_log_rules
 from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
@@ -199,7 +200,7 @@ def run_scenario(
     folder.write_json("run.json", {**metadata, "phase": "started"})
 
     crash_points = CoverageRecord()
-    has_adapter_passed_check = not log.findings
+    has_adapter_passed_check = not log.findings and not log.nodes.startup_failure
     with postpone_masking() as masked_data_files:
         if has_adapter_passed_check:
             crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
@@ -249,6 +250,7 @@ def _create_run_log(
         move.name for move in sick_leader_scenarios.MOVES if getattr(adapter.capabilities, move.promise)
     ]
     log.caveats += adapter.capabilities.notes
+    record_log_rules(log, adapter.capabilities)
     log.expected.signatures = {*expected, scenario.signature} - {""}
     if search_history:
         log.expected.signatures |= collect_signatures(search_history.observations)

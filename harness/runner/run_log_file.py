@@ -1,7 +1,6 @@
 """Stores a run's log in its folder, and loads it, so that the run can be analyzed again without a cluster.
 
-The file has what was observed, apart from what other files have, such as the history. It leaves out the judgments of
-exits, which loading makes anew.
+The file has what was observed, apart from what other files have, such as the history.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE
-from splitbrain.harness.analysis.node_exits import drop_exit_judgments, judge_recorded_exits
 from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
+from splitbrain.harness.nodes.crashes.exit_reader import attach_crash
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.stored_form import decode_run_log, flatten_run_log
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE, NODE_MESSAGE_LOG
@@ -41,7 +40,7 @@ class _Envelope(msgspec.Struct):
 
 def write_run_log(folder: Path, log: RunLog) -> None:
     """Precedes `load_history_into_run_log`. Raises `OSError`."""
-    stored = _move_node_logs(mask_run_log(drop_exit_judgments(log)), lambda path: path.relative_to(folder))
+    stored = _move_node_logs(mask_run_log(log), lambda path: path.relative_to(folder))
     text = msgspec.json.encode({"version": VERSION, "log": flatten_run_log(stored)}, enc_hook=str).decode()
     temporary = temporary_path_for(folder / RUN_LOG_FILE)
     temporary.write_bytes(gzip.compress(mask_strong_secrets(text).encode(), COMPRESSION_LEVEL, mtime=0))
@@ -63,7 +62,8 @@ def read_run_log(folder: Path) -> RunLog:
         for spans in log.nodes.logs.spans.values():
             spans[:] = [span for span in spans if span.path.name != NODE_MESSAGE_LOG]
     yield_names_to_custom_faults(log.plan.custom_faults)
-    judge_recorded_exits(log)
+    for recorded in log.nodes.recorded_exits:  # This release may read their output better.
+        recorded.event = replace(recorded.event, fields=attach_crash(recorded.event.fields))
     try:
         load_history_into_run_log(folder, log)
     except JSON_DECODE_ERRORS as error:

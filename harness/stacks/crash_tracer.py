@@ -1,5 +1,7 @@
 """Traces a node's processes from its init process, and saves the stack of the crash that ends the node.
 
+It also notes each crash of a *worker*: any other process, whose parent may replace it without a word.
+
 Init is an ancestor of all these processes, as Yama demands, and it sees their files even in a container. A thread stops
 only for signals, and when it creates a thread or a process. System calls cost nothing more.
 
@@ -12,16 +14,19 @@ import resource
 import time
 
 from splitbrain.harness.stacks import libdw, patch_mailbox, ptrace, symbolizer
-from splitbrain.harness.stacks.traced_process import TracedProcess
+from splitbrain.harness.stacks.traced_process import WORKERS_SUFFIX, TracedProcess
 
 CRASH_SIGNALS = {signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGTRAP, signal.SIGFPE}
 OPTIONS = ptrace.O_TRACEFORK | ptrace.O_TRACEVFORK | ptrace.O_TRACECLONE | ptrace.O_TRACEEXEC | ptrace.O_EXITKILL
 SHELL_SIGNAL_OFFSET = 128
 RELAY_SECONDS = 2.0  # A wrapper such as timeout(1) raises the signal of its crashed child within this time.
 SYMBOLIZER_CPU_SECONDS = 4.0
+WORKER_SYMBOLIZER_CPU_SECONDS = 0.5  # Meanwhile, the node cannot get signals or create threads.
+MAX_WORKER_CRASHES = 20
 
 REFUSED = "the node cannot be traced ({}): that needs kernel.yama.ptrace_scope of 0 or 1, and no other tracer"
 FOREIGN_PROC = "the nodes have no /proc of their own: run Splitbrain's container with --privileged"
+NO_SYMBOLS = "elfutils could not read the program's symbols"
 NO_SIGNAL = "no traced process of the node died of this signal"
 
 
@@ -33,6 +38,8 @@ class CrashTracer:
         self._processes_by_thread: dict[int, TracedProcess] = {}
         self._crashes_by_signal: dict[int, TracedProcess] = {}  # the last of each
         self._last_crash_at = 0.0
+        self._program_pid = 0
+        self._worker_crash_count = 0
         self._exemption: str | None = None  # the last one
         self._problem = _find_obstacle()
 
@@ -41,7 +48,7 @@ class CrashTracer:
         # A core dump would hold secrets, and end up in the run's folder. Docker allows them by default.
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
         read_fd, write_fd = os.pipe()
-        pid = os.fork()
+        pid = self._program_pid = os.fork()
         if pid and not self._problem:
             try:
                 patch_mailbox.open_mailbox()
@@ -130,7 +137,35 @@ class CrashTracer:
             may_relay = process.is_origin_raised and now - self._last_crash_at < RELAY_SECONDS
             if earlier and earlier.parent_pid == process.pid and may_relay:
                 process.origin, process.problem = earlier.origin, earlier.problem
+            elif exit_status < 0 and process.pid != self._program_pid and not process.was_signalled:
+                self._save_worker_crash(process, exit_status)
             self._crashes_by_signal[signal_number], self._last_crash_at = process, now
+
+    def _save_worker_crash(self, process: TracedProcess, exit_status: int) -> None:
+        self._worker_crash_count += 1
+        if self._worker_crash_count > MAX_WORKER_CRASHES:
+            return
+
+        def write(frames: list[symbolizer.Frame], missing: str | None) -> None:
+            fields = {"status": exit_status, "stack": {"frames": frames, "missing": missing}}
+            with open(self._stack_path + WORKERS_SUFFIX, "a", encoding="utf-8") as file:
+                file.write(f"{fields!a}\n")
+
+        try:
+            if not process.origin:
+                write([], process.problem)
+            elif not (pid := os.fork()):  # for the same reason as in `save_stack`
+                has_written = False
+                try:
+                    signal.setitimer(signal.ITIMER_PROF, WORKER_SYMBOLIZER_CPU_SECONDS)
+                    write(symbolizer.list_frames(process.origin, reads_dwarf=False), None)
+                    has_written = True
+                finally:
+                    os._exit(0 if has_written else 1)
+            elif os.waitpid(pid, 0)[1]:
+                write([], NO_SYMBOLS)
+        except OSError:
+            pass  # Init must go on serving the node.
 
     def save_stack(self, exit_status: int) -> None:
         """Writes the stack file (`stack_file.py`) if the node has crashed. Its processes must be gone."""
@@ -140,7 +175,7 @@ class CrashTracer:
         if not crash or not crash.origin:
             self._append([], crash.problem if crash else self._problem or self._exemption or NO_SIGNAL)
             return
-        self._append([], "elfutils could not read the program's symbols")
+        self._append([], NO_SYMBOLS)
         # In a child, so that damaged or huge debug information cannot change the node's exit status, or withhold it.
         if pid := os.fork():
             os.waitpid(pid, 0)

@@ -2,6 +2,8 @@
 
 It is empty until the node has crashed. Then each line adds or replaces fields of a `NativeStack`. The
 lines are Python literals, because importing `json` would slow down each start of a node.
+
+A second file beside it gets a line for each worker that has crashed, across all starts of the node.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.stacks.native_stack import NativeStack
+from splitbrain.harness.stacks.traced_process import WORKERS_SUFFIX
 
 DEMANGLER = "c++filt"
 DEMANGLER_TIMEOUT_SECONDS = 5.0
@@ -22,12 +25,38 @@ DEMANGLER_TIMEOUT_SECONDS = 5.0
 SYMBOL_SUFFIX = re.compile(r"@.*|\.(cold|constprop|isra|llvm|localalias|lto_priv|part|__uniq)(\.\w+)*$")
 
 
+class WorkerCrash(msgspec.Struct, frozen=True):
+    status: int
+    stack: NativeStack
+
+
 class StackFile(msgspec.Struct, frozen=True):
     path: Path  # in a private folder
 
+    @property
+    def workers_path(self) -> Path:
+        return self.path.with_name(self.path.name + WORKERS_SUFFIX)
+
+    def create(self) -> None:
+        for path in (self.path, self.workers_path):
+            path.write_bytes(b"")
+            path.chmod(0o666)  # A container may run as any user.
+
     def clear(self) -> None:
         self.path.write_bytes(b"")
-        self.path.chmod(0o666)  # A container may run as any user.
+
+    def read_worker_crashes(self, offset: int) -> tuple[list[WorkerCrash], int]:
+        """Returns the crashes after a byte offset, and the offset for the next call."""
+        try:
+            lines = self.workers_path.read_bytes()[offset:].split(b"\n")[:-1]
+        except FileNotFoundError:
+            return [], offset
+        crashes = []
+        for line in lines:
+            with suppress(SyntaxError, TypeError, ValueError):  # The node can write to this file.
+                crash = msgspec.convert(ast.literal_eval(line.decode()), WorkerCrash)
+                crashes.append(WorkerCrash(crash.status, _demangle_stack(crash.stack)))
+        return crashes, offset + sum(len(line) + 1 for line in lines)
 
     def has_crash(self) -> bool:
         return bool(self._read_lines())

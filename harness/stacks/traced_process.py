@@ -9,6 +9,7 @@ from splitbrain.harness.stacks import exemptions, ptrace
 from splitbrain.harness.stacks.unwinder import Backtrace, UnwindError
 
 SWITCH_VARIABLE = "SPLITBRAIN_CRASH_STACKS"
+WORKERS_SUFFIX = ".workers"  # see `stack_file.py`
 MAX_HANDLED_SIGNALS = 100
 SI_USER = 0
 WHOLE_PROCESS = "the program sent itself the signal with kill(2), and another thread got it: use raise(3) instead"
@@ -27,6 +28,7 @@ class TracedProcess:
         self.is_exempt = False
         self.origin: Backtrace | None = None
         self.is_origin_raised = False  # by kill(2) or raise(3), and not by the processor
+        self.was_signalled = False  # Another process has sent its first crash signal.
         self.problem: str | None = None  # why there is no origin
         self._origin_signal = self._origin_thread = 0
         self._signal_count = 0
@@ -60,6 +62,8 @@ class TracedProcess:
         self._inspect_libraries(tid)
         code, sender = ptrace.read_signal(tid)
         is_raised = code <= 0
+        if self._signal_count == 1:
+            self.was_signalled = is_raised and sender != self.pid
         if self.is_exempt or (is_raised and (signal_number == self._origin_signal or self._is_handled_elsewhere(tid))):
             return
         if (code, sender) == (SI_USER, self.pid) and self._has_threads and not _is_sender(tid, signal_number):

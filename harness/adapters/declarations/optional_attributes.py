@@ -33,6 +33,7 @@ EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "full_store_errors": ((list, tuple), 'a list of regular expressions such as ["out of space"]'),
     "log_errors": ((list, tuple), 'a list of regular expressions such as ["data corruption"]'),
     "log_ignore": ((list, tuple), 'a list of regular expressions such as ["expected panic"]'),
+    "expected_crashes": ((list, tuple), 'a list of regular expressions such as ["panic: cannot sync"]'),
     "custom_faults": ((Mapping,), 'a dict from names to subclasses of CustomFault, such as {"reshard": Reshard}'),
 }
 MAY_HARM_BYSTANDERS = (

@@ -105,6 +105,14 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
     return replace(crash, last_words=tuple(dict.fromkeys(filter(None, [*words, crash.message]))))
 
 
+def attach_crash(fields: dict[str, Any]) -> dict[str, Any]:
+    """Returns the fields with the crash that their output shows, so that it is read only once."""
+    if "output" not in fields:
+        return fields
+    fields = {key: value for key, value in fields.items() if key != "crash"}
+    return {**fields, "crash": msgspec.to_builtins(read_crash(fields))}
+
+
 def _list_streams(fields: Mapping[str, Any]) -> Iterator[tuple[list[str], bool]]:
     """A simulated node has only its last lines, and a run of an earlier release also the line that it chose."""
     error = (fields.get("cause") or {}).get("message") or fields.get("first_error")

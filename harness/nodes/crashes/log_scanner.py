@@ -19,7 +19,6 @@ from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtim
 from splitbrain.harness.nodes.crashes.site import doubt_relayed_error
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
-    HOST_ERROR,
     MAX_LINE_BYTES,
     MAX_QUOTE_LENGTH,
     NETWORK_ERROR,
@@ -155,7 +154,7 @@ def _parse_error_report(
     if match is None:
         return None
     message = match.groupdict().get("error") or text.partition("\n")[0]
-    if HOST_ERROR.search(message) or (pattern.may_be_deliberate and NETWORK_ERROR.search(message)):
+    if pattern.may_be_deliberate and NETWORK_ERROR.search(message):
         return None
     text = text[match.start("stack") : match.end()] if "stack" in match.re.groupindex else text
     crash, message = runtime.read(text), shorten_for_quoting(message)

@@ -16,9 +16,9 @@ from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
-from splitbrain.harness.record.subjects import NodeExit
 from splitbrain.harness.util.units import SECOND
 from tests.support.checker.ordered_stores import CreatesTwice
+from tests.support.harness.scripted_run import record_crash
 
 CRASH_LOSS = "lost-update/after-crash"
 BY_KEY = OrderedGuarantees()
@@ -39,7 +39,8 @@ class RollsBack(MemoryStore):
 
 def list_signatures(workload, events, crash_seconds, nodes=1, others=()):
     log = create_empty_run_log(Plan(nodes=nodes, faults=()), ())
-    log.nodes.exits["n1"] = [NodeExit(round(at * SECOND), {}) for at in crash_seconds]
+    for at in crash_seconds:
+        record_crash(log, "n1", round(at * SECOND))
     verdict = check(History.from_events(events), make_model(workload), Budget(seconds=None))
     findings = [*convert_verdict_to_findings(log, workload, verdict), *others]
     facts = collect_run_facts(log, findings)

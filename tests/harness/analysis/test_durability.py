@@ -24,12 +24,12 @@ from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
-from splitbrain.harness.record.subjects import NodeExit
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.harness.faults.storage.test_power import REGISTER_STORE_SOURCE
+from tests.support.harness.scripted_run import record_crash
 
 pytestmark = pytest.mark.slow
 
@@ -125,7 +125,7 @@ def test_mere_probe_for_io_uring_does_not_excuse_an_exit() -> None:
     log.faults.disks.io_uring_nodes.append("n1")
     assert not list_caveats(log, {})
     for line, note_count in (("panic during recovery", 0), ("io_uring_setup failed", 1)):
-        log.nodes.exits["n1"] = [NodeExit(0, {"stderr": line})]
+        record_crash(log, "n1", 0, last_lines=[line])
         assert len(make_notes_about_disk_model(log, [])) == note_count
 
 

@@ -14,12 +14,13 @@ from tests.support.sampling import REPETITION
 from tests.support.source_tree import ROOT
 
 TARGET, BYSTANDER = "n1", "n2"
+OUTCOMES = {"excused": "pass", "unexplained": "inconclusive", "inconclusive": "inconclusive", "violation": "violation"}
 REDIS_REPORT = "used_memory:1\n" * 200 + "Suspect RAM error? Use redis-server --test-memory to verify it.\n"
 
 
 def list_cells():
     section = (ROOT / "docs/oracles.md").read_text().split("## Excused crashes")[1].split("\n## ")[0]
-    header, *rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| ")]
+    header, *rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.count(" | ") == 5]
     assert header[1:] == list(dying_store.DEATHS)
     return [
         (re.search(r"`([\w:-]+)`", row[0])[1], death, node, cell.split(", ")[index])
@@ -58,7 +59,8 @@ def test_table(run, fault, death, node, expected):
         assert (findings, crash.node, crash.kind, crash.message, crash.count) == ([], node, death, message, 1)
     else:
         assert {finding.node for finding in findings} == {node}
-        assert worst_outcome(finding.outcome for finding in findings) == expected
+        assert worst_outcome(finding.outcome for finding in findings) == OUTCOMES[expected]
+        assert all(finding.is_unexplained for finding in findings) == (expected == "unexplained")
 
 
 def list_real_cells():
@@ -84,7 +86,7 @@ def test_table_on_real_nodes(tmp_path, splitbrain, fault, death, node, expected)
     result = json.loads((folder / "run.json").read_text())
     if "faults do not work here" in result["reasons"][0]:
         pytest.skip(f"{fault} faults do not work on this machine")
-    assert result["outcome"] == expected.replace("excused", "pass"), output.stdout
+    assert result["outcome"] == OUTCOMES[expected], output.stdout
     if expected == "excused":
         assert [(crash["node"], crash["kind"]) for crash in result["excused_crashes"]] == [(node, death)]
         assert f"1 crash: {death} of {node}" in output.stdout
@@ -127,24 +129,17 @@ def test_kind_follows_from_the_output_and_the_signal(run, output, code, kind):
 
 
 def test_excused_error_is_recorded_although_its_process_goes_on(run):
-    run.outputs[TARGET].mark_exposure("disk-1")
+    run.add_fault("rot", TARGET, 3, 5)
     run.write_output(TARGET, 4, NIL + NIL)
     assert run.analyze_findings() == []
     (crash,) = run.analysis.excused_crashes
     assert (crash.signature[:9], crash.count) == ("log/panic", 2)
 
 
-@pytest.mark.parametrize("fails_fast", [False, True])
-def test_only_fails_fast_excuses_a_segmentation_fault_at_a_start(run, fails_fast):
-    run.exit_node(TARGET, 4, "", crashed=False, code=-11, fails_fast=fails_fast)
-    assert bool(run.analyze_findings(fails_fast=fails_fast)) != fails_fast
-    assert bool(run.analysis.excused_crashes) == fails_fast
-
-
 @pytest.mark.parametrize("exits", [False, True])
 def test_clock_explains_a_declared_error_only_as_the_message_of_a_deliberate_exit(run, exits):
     run.add_fault("clock", TARGET, 3, 5)
-    run.write_output(TARGET, 4, "FATAL: cannot go on\n")
+    run.write_output(TARGET, 4, "FATAL: the clock has jumped\n")
     if exits:
         run.exit_node(TARGET, 4, "", crashed=True)
     assert bool(run.analyze_findings(log_errors=("FATAL",))) != exits
@@ -194,11 +189,6 @@ def test_clock_explains_an_abort_only_by_its_own_message(run, output, is_excused
     assert bool(run.analyze_findings()) != is_excused
 
 
-def test_start_may_end_in_any_exception(run):
-    run.exit_node(TARGET, 4, "KeyError: 'leader'\n", crashed=False)
-    assert (run.analyze_findings(), len(run.analysis.excused_crashes)) == ([], 1)
-
-
 def test_different_aborts_with_one_signal_are_both_recorded(run):
     run.add_fault("rot", TARGET, 3, 5)
     for message in ("the disk has failed", "the log has a gap"):
@@ -208,7 +198,7 @@ def test_different_aborts_with_one_signal_are_both_recorded(run):
 
 
 def test_routine_error_does_not_displace_the_last_words(run):
-    run.add_fault("clock", TARGET, 3, 5)
+    run.add_fault("rot", TARGET, 3, 5)
     run.exit_node(TARGET, 4, "[ERROR] a peer has a newer term\ngiving up\n", crashed=True)
     run.analyze_findings()
     assert run.analysis.excused_crashes[0].message == "[ERROR] a peer has a newer term (and then: giving up)"

@@ -18,11 +18,11 @@ from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.storage.file_damage import REFUSED_START
 from splitbrain.harness.record.run_log import create_empty_run_log
-from splitbrain.harness.record.subjects import NodeExit
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.invariants import InvariantWorkload, Read, Update
 from splitbrain.workloads.workload import Workload
+from tests.support.harness.scripted_run import record_crash
 
 
 def make_history(text: str, workload: str = "register") -> list[dict[str, Any]]:
@@ -267,7 +267,7 @@ def test_damage_is_noted_only_if_a_node_ran_with_it_before_the_violation(
 def test_signature_of_a_loss_says_whether_a_node_had_gone_down(kill_seconds: float, signature: str) -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3, faults=()), ())
     log.history, log.ending.completed = make_history("w1@1 w2@1 R1@1 R1@2"), True
-    log.nodes.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
+    record_crash(log, "n3", round(kill_seconds * SECOND))
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
@@ -284,7 +284,7 @@ def test_crash_between_the_old_value_and_the_lost_update_does_not_count(
         else:
             f, request, response = "get", {"key": "k"}, {"entries": [["k", event["value"], None]]}
         event.update(workload="ordered", f=f, value=request if event["type"] == "invoke" else response)
-    log.nodes.exits["n3"] = [NodeExit(round(kill_seconds * SECOND), {}, "status 0")]
+    record_crash(log, "n3", round(kill_seconds * SECOND))
     assert set(compute_violation_signatures(analyze_run(log).findings)) == {signature, "exit/status 0"}
 
 
@@ -293,7 +293,7 @@ def analyze_with_crash(history: list[dict[str, Any]], crash_seconds: float) -> d
     plan = Plan(workloads=(history[0]["workload"],), system="my_store.py", nodes=1, faults=())
     log = create_empty_run_log(plan, ())
     log.history, log.ending.completed = history, True
-    log.nodes.exits["n1"] = [NodeExit(round(crash_seconds * SECOND), {})]
+    record_crash(log, "n1", round(crash_seconds * SECOND))
     violations = [finding for finding in analyze_run(log).findings if finding.is_violation and finding.check != "exit"]
     return {compute_violation_signatures([finding])[0]: finding.at_ns / SECOND for finding in violations}
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.node_exits import record_node_exit
+from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
@@ -21,6 +21,7 @@ from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_campaign import find_mark_status
 from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun
 
+FULL_DISK_PANIC = f"panic: write /data/wal: no space left on device{STACK}"
 CLOCK_PANIC = f"panic: the clock went back{STACK}"
 
 
@@ -52,12 +53,13 @@ def test_adapter_adds_and_ignores_patterns(run):
     assert compute_violation_signatures(findings) == ("log/index is corrupt",)
 
 
-def test_process_is_excused_from_a_failed_sync_until_it_ends(run):
+def test_process_is_exposed_to_a_failed_sync_until_it_ends(run):
+    run.add_fault("disk", "n1", 2, 3)
     run.write_output("n1", 1, PANIC.replace("gap", "hole"))
     run.outputs["n1"].mark_exposure("disk-1")
-    run.write_output("n1", 2, PANIC)
+    run.write_output("n1", 2, FULL_DISK_PANIC)
     run.outputs["n1"].mark_start(exposed_to=["disk-1"])
-    run.write_output("n1", 3, NIL.replace("apply", "load"))
+    run.write_output("n1", 3, FULL_DISK_PANIC.replace("apply", "load"))
     run.outputs["n1"].mark_start()
     run.write_output("n1", 4, NIL)
     assert [finding.at_ns // SECOND for finding in run.analyze_findings()] == [1, 4]
@@ -127,18 +129,6 @@ def test_failed_start_gives_its_first_error_and_blames_no_fault(run):
     ]
 
 
-@pytest.mark.parametrize("text, is_reported", [(PANIC, False), (NIL, True)])
-def test_store_that_fails_fast_may_abort_but_not_dereference_nil(run, text, is_reported):
-    run.exit_node("n1", 1, text, crashed=False, fails_fast=True)
-    assert bool(run.analyze_findings(fails_fast=True)) == is_reported
-
-
-def test_start_may_abort_if_a_later_one_succeeds(run):
-    run.outputs["n1"].mark_start()
-    run.exit_node("n1", 1, PANIC, crashed=False)
-    assert run.analyze_findings() == []
-
-
 @pytest.mark.parametrize("text", [PANIC, NIL, "thread 'main' panicked at src/a.rs:1:2:\nindex out of bounds: 3\n"])
 def test_panic_that_ends_a_node_is_one_finding(run, text):
     run.exit_node("n1", 1, text, crashed=True)
@@ -146,16 +136,8 @@ def test_panic_that_ends_a_node_is_one_finding(run, text):
 
 
 def test_process_that_cannot_bind_its_address_has_not_served(run):
-    run.exit_node("n1", 1, "FATAL listen tcp 10.0.0.1:80: bind: address already in use\n", crashed=True)
+    run.exit_node("n1", 1, "FATAL listen tcp 10.0.0.1:80: bind: address already in use\n", crashed=True, at_start=True)
     assert run.analyze_findings() == []
-
-
-@pytest.mark.parametrize(
-    "error", ["panic: write /data/wal: no space left on device", "fatal error: runtime: out of memory"]
-)
-def test_lack_of_the_hosts_resources_is_recognized_in_a_go_panic(run, error):
-    run.exit_node("n1", 1, f"{error}{STACK}", crashed=True)
-    assert [finding.outcome for finding in run.analyze_findings()] == ["infrastructure"]
 
 
 def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(run):
@@ -268,8 +250,8 @@ def test_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run)
 )
 def test_exit_is_classified_by_the_hooks_of_its_store(system, code, last_line, check):
     log = create_empty_run_log(Plan(system=system), ())
-    record_node_exit(log, NodeEvent("n1", "process-exited", 0, {"code": code, "last_lines": [last_line]}), 0)
-    assert [finding.check for finding in log.findings] == [check]
+    log.record_exit(NodeEvent("n1", "process-exited", 0, {"code": code, "last_lines": [last_line]}), 0)
+    assert analyze_run(log).findings[0].check == check
 
 
 @pytest.mark.parametrize("exits", [True, False])

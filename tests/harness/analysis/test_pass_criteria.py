@@ -73,7 +73,7 @@ def decide_outcome(
         for name, (verdict, explanation) in (verdicts or {}).items()
     }
     findings = analyze._collect_findings(
-        log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts, SlumpDetector(log)
+        log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts, SlumpDetector(log), []
     )
     return worst_outcome(finding.outcome for finding in findings), "\n".join(format_findings_as_lines(findings))
 
@@ -535,12 +535,12 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
         ending=Ending(completed=True),
     )
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
-    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking}, SlumpDetector(log))
+    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking}, SlumpDetector(log), [])
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
     assert {finding.promise for finding in findings if finding.is_violation} == {"eventually consistent"}
-    assert format_findings_as_lines(analyze._collect_findings(log, RaftCheck(), [], {}))[0].startswith(
-        "eventually consistent; "
-    )
+    assert format_findings_as_lines(analyze._collect_findings(log, RaftCheck(), [], {}, SlumpDetector(log), []))[
+        0
+    ].startswith("eventually consistent; ")
 
 
 def test_any_success_counts_during_partitions_if_the_workload_never_reads() -> None:

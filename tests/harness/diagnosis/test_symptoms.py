@@ -7,7 +7,6 @@ from itertools import combinations, permutations
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.analysis.run_facts import collect_run_facts
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.config.plan import Plan
@@ -207,7 +206,7 @@ def test_exits_explain_an_outage_only_while_they_keep_a_majority_down(
     log.final.unresponsive_nodes = [("register", node) for node in unresponsive.split()]
     log.operations.completions = [(100 * SECOND, "register", "read", "fail")]
     for node in exited.split():
-        record_node_exit(log, NodeEvent(node, "process-exited", 0, {"code": 1}), last_exit_seconds * SECOND)
+        log.record_exit(NodeEvent(node, "process-exited", 0, {"code": 1}), last_exit_seconds * SECOND)
     assert list_signatures(",".join(findings), collect_run_facts(log, list(map(parse_finding, findings)))) == signatures
 
 

@@ -10,6 +10,7 @@ import typer
 from splitbrain.harness import run_dir
 from splitbrain.harness.analysis import node_exits
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.excuses import Answer, Judgment
 from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history, read_stored_run
 from splitbrain.harness.commands.report import regenerate_run_report
 from splitbrain.harness.config.plan import Plan
@@ -47,13 +48,25 @@ def test_moved_run_gives_the_findings_that_it_gave_live(tmp_path):
 def test_changed_rule_shows_as_a_difference_and_the_stored_verdict_stays(tmp_path, monkeypatch, capsys):
     folder = corpus.unpack("valkey-disk", tmp_path)
     files = read_files(folder)
-    monkeypatch.setattr(node_exits, "find_excuse", lambda *_: None)
+    monkeypatch.setattr(node_exits, "judge_crash", lambda *_: Judgment(Answer.VIOLATION))
     with pytest.raises(typer.Exit) as end:
         regenerate_run_report(str(folder), json=True, reanalyze=True)
     result = json.loads(capsys.readouterr().out)
     assert (end.value.exit_code, result["outcome"], result["stored_outcome"]) == (1, "violation", "pass")
     assert {"-outcome: pass", "+outcome: violation"} <= set(result["differences"])
     assert read_files(folder) == files
+
+
+@pytest.mark.parametrize("damage", [None, "emptied", "removed"])
+def test_lost_node_logs_are_named_and_keep_their_violations(tmp_path, damage):
+    folder = corpus.unpack("zookeeper-disk", tmp_path)
+    for path in folder.glob("nodes/*/std*.log") if damage else ():
+        path.unlink()
+        if damage == "emptied":
+            path.touch()
+    result = reanalyze_run(folder)
+    assert [finding.check for finding in result.current.findings if finding.is_violation] == ["log", "log"]
+    assert any("emptied or removed" in gap for gap in result.gaps) == bool(damage)
 
 
 @pytest.mark.parametrize(

@@ -495,12 +495,8 @@ def test_node_exit_without_restart_ends_the_run_and_quotes_its_output(make_run: 
     cluster = FakeCluster()
     cluster.node_exit_at_ns = 3 * SECOND
     result = make_run(cluster)
-    assert result.outcome == "infrastructure"
-    assert result.reasons[0] == (
-        "n2 died without having been killed (exit 3): the store itself may have crashed. Read its log in nodes/n2/ of"
-        " the"
-        " run's folder, and repair what ended it; its last lines: out of paper"
-    )
+    assert (result.findings[0].is_failure, result.findings[0].check) == (True, "exit")
+    assert "n2 exited unexpectedly; its last lines: out of paper" in result.reasons[0]
     assert read_run_file(result, "history.jsonl")[-1]["t"] < 4 * SECOND
 
 
@@ -514,7 +510,7 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
     """The node is restarted, and the final reads show whether it has come back."""
     cluster = FakeCluster()
     cluster.node_exit_at_ns = 3 * SECOND
-    cluster.exit_fields = {"starts_again": True, "crashed": crashed}
+    cluster.exit_fields = {"starts_again": True, "crashed": crashed, "code": 134 if crashed else 3}
     if is_unresponsive:
         cluster.respond = lambda request, state: (
             OperationAttempt("n2", error="connect-failed", sent=False)
@@ -528,7 +524,9 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
         assert result.reasons[0].startswith(
             "safety: exit: n2 exited" if crashed else "safety: exit: n2 could not start again"
         )
-        assert "; its last lines: out of paper; exit status 3 at 3.0 s" in result.reasons[0]
+        assert (
+            f"; its last lines: out of paper; exit status {cluster.exit_fields['code']} at 3.0 s" in result.reasons[0]
+        )
 
 
 @pytest.mark.thorough
@@ -537,7 +535,7 @@ def test_crash_loop_ends_the_run_early_only_if_the_node_had_served(make_run: Mak
     """A node that has never accepted connections may still come up, so it gets the whole recovery timeout."""
     cluster = FakeCluster()
     cluster.node_exit_at_ns, cluster.node_exit_interval_ns = 3 * SECOND, SECOND
-    cluster.exit_fields = {"starts_again": True, "crashed": crashed}
+    cluster.exit_fields = {"starts_again": True, "crashed": crashed, "code": 134 if crashed else 3}
     cluster.respond = lambda request, state: (
         OperationAttempt("n2", error="connect-failed", sent=False)
         if request.preferred_node == "n2"
@@ -550,18 +548,18 @@ def test_crash_loop_ends_the_run_early_only_if_the_node_had_served(make_run: Mak
 
 
 @pytest.mark.parametrize("exit_fields", [{"code": 137}, {"last_lines": ["write failed: No space left on device"]}])
-def test_exit_caused_by_the_host_is_an_infrastructure_error(make_run: MakeRun, exit_fields: dict[str, Any]) -> None:
-    """The host ran out of memory or disk space. A shell that started the store reports SIGKILL as status 137."""
+def test_exit_is_not_blamed_on_the_host_without_a_measurement(make_run: MakeRun, exit_fields: dict[str, Any]) -> None:
+    """A shell that started the store reports SIGKILL as status 137."""
     cluster = FakeCluster()
     cluster.node_exit_at_ns = 3 * SECOND
     cluster.exit_fields = {"starts_again": True, "crashed": True, **exit_fields}
-    assert make_run(cluster).outcome == "infrastructure"
+    assert make_run(cluster).findings[0].is_failure
 
 
 @pytest.mark.parametrize("family", ["members", "clock"])
 def test_exit_is_excused_during_membership_change_or_clock_skew(make_run: MakeRun, family: str) -> None:
     cluster = FakeCluster()
-    cluster.exit_fields = {"starts_again": True, "crashed": True}
+    cluster.exit_fields = {"starts_again": True, "crashed": True, "last_lines": ["the clock is wrong"]}
     cluster.node_exits_under = family
     result = make_run(cluster, faults=(family,))
     assert cluster.node_exits_under == ""
@@ -570,7 +568,7 @@ def test_exit_is_excused_during_membership_change_or_clock_skew(make_run: MakeRu
 
 def test_deliberate_exit_is_excused_by_clock_skew_on_another_node(make_run: MakeRun) -> None:
     cluster = FakeCluster()
-    cluster.exit_fields = {"starts_again": True, "crashed": True}
+    cluster.exit_fields = {"starts_again": True, "crashed": True, "last_lines": ["the clock is wrong"]}
     cluster.node_exits_under = "clock"
     cluster._elect_next_leader(0)  # The leader, and so the target of the fault, is now n3.
     result = make_run(cluster, faults=("clock",))
@@ -586,10 +584,10 @@ def test_exit_is_excused_just_after_a_clock_skew_heals(make_run: MakeRun) -> Non
             self.node_exit_at_ns = self.node_exit_at_ns or self.now() + 100 * MILLISECOND
 
     cluster = ExitAfterHealCluster()
-    cluster.exit_fields = {"starts_again": True, "crashed": True}
+    cluster.exit_fields = {"starts_again": True, "crashed": True, "last_lines": ["the clock is wrong"]}
     result = make_run(cluster, faults=("clock",))
     assert result.outcome == "pass", result.reasons
-    assert {crash.message for crash in result.excused_crashes} == {"out of paper"}
+    assert {crash.message for crash in result.excused_crashes} == {"the clock is wrong"}
 
 
 def test_interrupt_closes_the_cluster_and_analyzes_the_history_so_far(make_run: MakeRun) -> None:

@@ -6,12 +6,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.logged_errors import record_node_log_positions
-from splitbrain.harness.analysis.node_exits import record_node_exit
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.nodes.log_times import LOG_TIMES_FILE
 from splitbrain.harness.nodes.output import NodeOutput
+from splitbrain.harness.record.node_logs import record_log_positions, record_log_rules, record_shutdown_output
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
 
@@ -49,16 +48,18 @@ class ScriptedRun:
         for phase, at in (("installed", fault.at), ("healed", fault.until), ("heal-shown", fault.until)):
             self.log.faults.steps.append(FaultProgress(fault.id, phase, at, {"nodes": [node]}))
 
-    def exit_node(self, node, seconds, text, *, crashed, code=2, **more):
+    def exit_node(self, node, seconds, text, *, crashed, code=2, kind="process-exited", **more):
         self.write_output(node, seconds, text)
         fields = {"code": code, "crashed": crashed, "starts_again": True, **self.outputs[node].exit_details(60), **more}
-        record_node_exit(self.log, NodeEvent(node, "process-exited", 0, fields), seconds * SECOND)
+        self.log.record_exit(NodeEvent(node, kind, 0, fields), seconds * SECOND)
         self.outputs[node].mark_start()
 
-    def analyze_findings(self, **declared):
-        capabilities = SimpleNamespace(**{"log_errors": (), "log_ignore": (), "fails_fast": False, **declared})
-        record_node_log_positions(self.log, self.outputs, capabilities, START_NS + 60 * SECOND)
-        self.write_output("n3", 61, NIL)  # This panic happens during the shutdown, and must be ignored.
+    def analyze_findings(self, shutdown_output="", **declared):
+        defaults = {"log_errors": (), "log_ignore": (), "expected_crashes": (), "fails_fast": False}
+        record_log_rules(self.log, SimpleNamespace(**{**defaults, **declared}))
+        record_log_positions(self.log, self.outputs, START_NS + 60 * SECOND)
+        self.write_output("n3", 61, shutdown_output)
+        record_shutdown_output(self.log, self.outputs)
         self.analysis = analyze_run(self.log)
         return [finding for finding in self.analysis.findings if finding.check != "requirement"]
 
@@ -69,6 +70,11 @@ def judge_crash(text, code, **fields):
         run = ScriptedRun(Path(folder))
         run.exit_node("n1", 1, text, crashed=True, code=code, **fields)
         return run.analyze_findings()[0]
+
+
+def record_crash(log, node, at_ns, **fields):
+    """Records an exit that nothing explains."""
+    log.record_exit(NodeEvent(node, "process-exited", 0, {"code": 0, "starts_again": True, **fields}), at_ns)
 
 
 def capture_stack(*functions, **more):

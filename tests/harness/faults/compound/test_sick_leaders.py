@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excuses import CrashFacts, find_excuse
+from splitbrain.harness.analysis.excuses import Answer, CrashFacts, judge_crash
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -14,7 +14,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.driver.sick_leaders import would_repeat_outage
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
-from splitbrain.harness.nodes.crashes.record import CrashKind, Source
+from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.record.sick_periods import list_outages, list_sick_periods
 from splitbrain.harness.runner.run import run_scenario
@@ -95,8 +95,11 @@ def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stu
 @pytest.mark.parametrize(
     "kind, message, is_excused",
     [
-        (CrashKind.DELIBERATE_EXIT, "giving up", True),
-        (CrashKind.ABORT, "", True),
+        (CrashKind.DELIBERATE_EXIT, "giving up", None),
+        (CrashKind.ABORT, "", None),
+        (CrashKind.DELIBERATE_EXIT, "watchdog: giving up", True),
+        (CrashKind.ABORT, "panic: synced index 91 exceeds last index 88", False),
+        (CrashKind.ASSERTION, "kv: a.c:2: sendHeartbeat: Assertion `r->timeout > 0' failed.", False),
         (CrashKind.ABORT, "panic: disk stall detected: unable to sync within 20s", True),
         (CrashKind.ABORT, "panic: fdatasync took 21.3s", True),
         (CrashKind.ASSERTION, 'FAILED assert(0 == "hit suicide timeout")', True),
@@ -110,12 +113,10 @@ def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stu
         (CrashKind.MEMORY_ERROR, "heap-use-after-free in watchdog", False),
     ],
 )
-def test_hung_disk_excuses_only_giving_up(stuck, kind, message, is_excused):
-    facts = {"message": message, "is_reported_bug": False, "has_served": True, "fails_fast": False}
-    crash = CrashFacts(node="n1", at_ns=SECOND, kind=kind, exposed_to=[HUNG_DISK.id], **facts)
-    assert find_excuse(stuck, crash) == ("its disk hung (compound-1)" if is_excused else None)
-    if kind is CrashKind.ABORT:  # The line before a silent abort may have nothing to do with it.
-        assert find_excuse(stuck, replace(crash, source=Source.LAST_LINE))
+def test_hung_disk_excuses_only_a_timeout(stuck, kind, message, is_excused):
+    crash = CrashFacts(node="n1", at_ns=SECOND, kind=kind, message=message, exposed_to=[HUNG_DISK.id])
+    answers = {True: Answer.EXPLAINED, None: Answer.UNEXPLAINED, False: Answer.VIOLATION}
+    assert judge_crash(stuck, crash).answer is answers[is_excused]
 
 
 def test_only_a_schedule_file_repeats_an_outage_within_a_run(stuck):

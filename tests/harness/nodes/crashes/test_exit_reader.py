@@ -178,7 +178,7 @@ def test_only_a_bug_voids_the_excuse_of_a_start_or_a_clock(tmp_path, text, is_se
     if is_serving:
         run.add_fault("clock", "n1", 0, 5)
     run.exit_node("n1", 1, text, crashed=is_serving, code=1)
-    assert bool(run.analyze_findings()) == is_bug
+    assert any(finding.is_violation for finding in run.analyze_findings()) == is_bug
 
 
 def test_function_that_aborts_silently_may_be_a_helper_whatever_its_name():

@@ -1,0 +1,57 @@
+"""Measures whether the machine runs short of memory, or stalls, so that no store is blamed for that."""
+
+from __future__ import annotations
+
+import threading
+import time
+from pathlib import Path
+
+from splitbrain.harness.record.subjects import Shortage
+from splitbrain.harness.util.units import SECOND
+
+INTERVAL_SECONDS = 0.25
+MIN_STALL_NS = 2 * SECOND
+MIN_AVAILABLE_KIB = 64 << 10
+
+
+class HostMonitor:
+    """Samples in a thread of its own, from its creation until `close`."""
+
+    def __init__(self, proc: Path = Path("/proc")) -> None:
+        self._proc = proc
+        self._shortages: list[tuple[int, Shortage]] = []
+        self._oom_kills = self._read_number("vmstat", "oom_kill ")
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._sample_until_closed, name="host-monitor", daemon=True)
+        self._thread.start()
+
+    def close(self) -> list[tuple[int, Shortage]]:
+        """Returns the shortages, each with its time on CLOCK_MONOTONIC."""
+        self._closed.set()
+        self._thread.join()
+        return self._shortages
+
+    def _sample_until_closed(self) -> None:
+        is_closed = False
+        while not is_closed:
+            before_ns = time.monotonic_ns()
+            is_closed = self._closed.wait(INTERVAL_SECONDS)
+            now_ns = time.monotonic_ns()
+            oom_kills, available = (
+                self._read_number("vmstat", "oom_kill "),
+                self._read_number("meminfo", "MemAvailable:"),
+            )
+            if oom_kills != self._oom_kills:
+                self._shortages.append((now_ns, Shortage.OOM_KILL))
+            if available is not None and available < MIN_AVAILABLE_KIB:
+                self._shortages.append((now_ns, Shortage.LOW_MEMORY))
+            if now_ns - before_ns > MIN_STALL_NS:
+                self._shortages.append((now_ns, Shortage.STALL))
+            self._oom_kills = oom_kills
+
+    def _read_number(self, file: str, label: str) -> int | None:
+        try:
+            lines = (self._proc / file).read_text(encoding="ascii").splitlines()
+        except OSError:
+            return None
+        return next((int(line.split()[1]) for line in lines if line.startswith(label)), None)

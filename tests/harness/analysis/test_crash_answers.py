@@ -1,0 +1,204 @@
+"""Tests each rule of `excuses.py` together with its opposite, and the findings that follow from the answers."""
+
+import pytest
+
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.record.subjects import Shortage
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun, capture_stack
+
+ASSERTION = "kv: log.c:12: append: Assertion `index > 0' failed.\n"
+KEY_ERROR = 'Traceback (most recent call last):\n  File "a.py", line 1, in f\nKeyError: 1\n'
+WATCHDOG = "FATAL watchdog: no progress for too long, aborting\n"
+DISK, WRITES, MEMORY = ("disk", "n1", "full"), ("disk", "n1", "no-space"), ("memory", "n1", None)
+CLOCK, PAUSE = ("clock", "n2", None), ("pause", "n1", None)
+OWN_KILL, PEER_KILL = ("kill", "n1", None), ("kill", "n2", None)
+START, FAILS_FAST = {"crashed": False}, {"crashed": False, "fails_fast": True, "at_start": False}
+COMPOSE_START = {"crashed": False, "exposed_to": ["the start of the cluster"]}
+WORKER, SHUTDOWN = {"kind": "worker-crashed"}, {"kind": "crashed-at-shutdown"}
+
+
+def panic(message):
+    return f"panic: {message}{STACK}"
+
+
+@pytest.fixture
+def run(tmp_path):
+    return ScriptedRun(tmp_path)
+
+
+def crash(run, fault, output, code, **fields):
+    if fault:
+        run.add_fault(fault[0], fault[1], 3, 5, fault[2])
+    if fault in {DISK, WRITES, MEMORY}:
+        fields["exposed_to"] = [f"{fault[0]}-1"]
+        run.outputs["n1"].mark_exposure(f"{fault[0]}-1")
+    if fields.get("crashed") is False and "at_start" not in fields:
+        run.outputs["n1"].mark_start(exposed_to=fields.get("exposed_to", ()))
+    run.exit_node("n1", 4, output, code=code, **{"crashed": True, **fields})
+
+
+def answer(run, **declared):
+    findings = run.analyze_findings(**declared)
+    if not findings:
+        return "explained" if run.analysis.excused_crashes else "unnoticed"
+    (finding,) = findings
+    return "unexplained" if finding.is_unexplained else finding.outcome
+
+
+@pytest.mark.parametrize(
+    "fault, output, code, fields, expected",
+    [
+        (WRITES, panic("write /data/wal: no space left on device"), 2, {}, "explained"),
+        (WRITES, "assertion failed: wrote, errno 28\n", -6, {}, "explained"),
+        (WRITES, '{"level":"panic","error":"input/output error"}\n' + panic("cannot save"), 2, {}, "explained"),
+        (WRITES, "WARN input/output error\n" + panic("entry 88 was overwritten"), 2, {}, "unexplained"),
+        (WRITES, "assertion failed: index > 0\n", -6, {}, "unexplained"),
+        (WRITES, "no space left on device: Segmentation fault\n", 1, {}, "violation"),
+        (DISK, "no space left on device: Segmentation fault\n", 1, {}, "explained"),
+        (DISK, panic("out of memory"), 2, {}, "unexplained"),
+        (MEMORY, f"fatal error: runtime: out of memory{STACK}", 2, {}, "explained"),
+        (MEMORY, f"runtime/cgo: pthread_create failed\nSIGABRT: abort{STACK}", 2, {}, "explained"),
+        (None, panic("write /data/wal: no space left on device"), 2, {}, "violation"),
+        (None, "FATAL Too many open files\n", 1, {}, "violation"),
+        (None, "", -9, {}, "unexplained"),
+        (CLOCK, "FATAL clock offset is more than 500 ms\n", 1, {}, "explained"),
+        (CLOCK, "FATAL the lease is gone\n", 1, {}, "explained"),
+        (PAUSE, "FATAL clock offset is more than 500 ms\n", 1, {}, "unexplained"),
+        (CLOCK, "FATAL invariant violated: two leaders in term 7\n", 1, {}, "unexplained"),
+        (CLOCK, panic("commit index moved backwards"), 2, {}, "violation"),
+        (CLOCK, panic("entry 88 applied a second time"), 2, {}, "violation"),
+        (CLOCK, "assertion failed: the clock is monotonic\n", -6, {}, "unexplained"),
+        (CLOCK, WATCHDOG, -6, {}, "unexplained"),
+        (None, WATCHDOG, -6, {}, "violation"),
+        (PAUSE, WATCHDOG, -6, FAILS_FAST, "explained"),
+        (None, "giving up\n", 1, FAILS_FAST, "explained"),
+        (None, PANIC, 2, FAILS_FAST, "unexplained"),
+        (None, ASSERTION, -6, FAILS_FAST, "violation"),
+        (None, NIL, 2, FAILS_FAST, "violation"),
+        (None, "", -11, FAILS_FAST, "violation"),
+        (OWN_KILL, "FATAL the lock is still held\n", 1, START, "explained"),
+        (OWN_KILL, panic("dial tcp 10.0.0.2:80: connection refused"), 2, START, "explained"),
+        (OWN_KILL, panic("peer 3 is ahead of the log"), 2, START, "unexplained"),
+        (OWN_KILL, "FATAL the log has a gap\n", 1, START, "unexplained"),
+        (OWN_KILL, PANIC, 2, START, "violation"),
+        (PEER_KILL, "FATAL giving up\n", 1, START, "explained"),
+        (PEER_KILL, panic("no quorum"), 2, START, "explained"),
+        (PEER_KILL, PANIC, 2, START, "unexplained"),
+        (PEER_KILL, ASSERTION, -6, START, "violation"),
+        (None, "giving up\n", 1, COMPOSE_START, "explained"),
+        (None, KEY_ERROR, 1, COMPOSE_START, "unexplained"),
+        (None, "", -11, COMPOSE_START, "violation"),
+        (None, "", -11, WORKER, "violation"),
+        (None, "", -6, WORKER, "violation"),
+        (DISK, "", -6, WORKER, "explained"),
+        (DISK, "", -11, WORKER, "violation"),
+        (None, "", -11, SHUTDOWN, "violation"),
+        (None, PANIC, 2, SHUTDOWN, "unexplained"),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_answer(run, fault, output, code, fields, expected):
+    crash(run, fault, output, code, **fields)
+    assert answer(run, fails_fast=fields.get("fails_fast", False)) == expected
+
+
+@pytest.mark.parametrize(
+    "fault, output, code, pattern, expected",
+    [
+        (DISK, PANIC, 2, "has a gap", "explained"),
+        (DISK, PANIC, 2, "has a hole", "unexplained"),
+        (None, ASSERTION, -6, "index > 0", "explained"),
+        (MEMORY, "", -11, "^signal 11$", "explained"),
+        (WRITES, "", -11, "^signal 11$", "violation"),
+    ],
+)
+def test_declared_crash(run, fault, output, code, pattern, expected):
+    crash(run, fault, output, code)
+    assert answer(run, expected_crashes=(pattern,)) == expected
+
+
+@pytest.mark.parametrize("output, code", [(PANIC, 2), ("", -6), ("assertion failed: a[0] > 1\n", -6)])
+def test_unexplained_crash_has_the_signature_of_a_violation_and_suggests_a_working_pattern(tmp_path, output, code):
+    findings = []
+    for fault in (None, DISK):
+        (folder := tmp_path / str(bool(fault))).mkdir()
+        crash(run := ScriptedRun(folder), fault, output, code)
+        findings += run.analyze_findings()
+    violation, unexplained = findings
+    assert compute_finding_signature(unexplained) == compute_finding_signature(violation)
+    pattern = unexplained.evidence.split("by design, add ")[1].split(" to `expected_crashes`")[0][1:-1]
+    assert answer(run, expected_crashes=(pattern,)) == "explained"
+
+
+@pytest.mark.parametrize(
+    "output, expected",
+    [(NIL, "violation"), (ASSERTION, "violation"), (PANIC, "explained"), ("FATAL: terminating\n", "unnoticed")],
+)
+def test_error_logged_during_the_final_shutdown(run, output, expected):
+    assert answer(run, shutdown_output=output, log_errors=("FATAL",)) == expected
+
+
+@pytest.mark.parametrize("fault, expected", [(DISK, "explained"), (None, "violation")])
+def test_declared_error_in_the_report_of_an_exit_needs_a_fault(run, fault, expected):
+    crash(run, fault, "[FATAL] fsync() returned 5\nmysqld got signal 6 ;\n", -6, **FAILS_FAST)
+    assert answer(run, fails_fast=True, log_errors=("got signal",)) == expected
+
+
+@pytest.mark.parametrize("code, count", [(-11, 1), (139, 1), (1, 2)])
+def test_crash_that_a_wrapper_passes_on_is_one_finding(run, code, count):
+    run.exit_node("n1", 4, "", crashed=True, code=-11, stack=capture_stack("apply"), **WORKER)
+    run.exit_node("n1", 5, "", crashed=True, code=code)
+    assert len(run.analyze_findings()) == count
+
+
+def test_worker_crash_that_its_parent_has_logged_keeps_the_signature_of_the_log(run):
+    run.exit_node("n1", 4, "", crashed=True, code=-11, **WORKER)
+    run.write_output("n1", 4, "[7] LOG:  server process (PID 9) was terminated by signal 11: Segmentation fault\n")
+    assert [finding.check for finding in run.analyze_findings()] == ["log"]
+
+
+@pytest.mark.parametrize(
+    "output, code, outcome, signature",
+    [
+        (None, None, "infrastructure", "liveness/start"),
+        ("FATAL no such flag\n", 1, "infrastructure", "exit/FATAL no such flag"),
+        (KEY_ERROR, 1, "infrastructure", "exit/KeyError"),
+        ("", -11, "violation", "exit/signal 11"),
+        (ASSERTION, -6, "violation", "log/"),
+    ],
+)
+def test_cluster_that_never_came_up_has_a_signature(run, output, code, outcome, signature):
+    run.log.ending.completed, run.log.nodes.startup_failure = False, "n1 did not come up"
+    if code:
+        crash(run, None, output, code, crashed=False, starts_again=False)
+    (finding,) = [finding for finding in run.analyze_findings() if finding.is_failure]
+    assert (finding.outcome, run.analysis.outcome) == (outcome, outcome)
+    assert compute_finding_signature(finding).startswith(signature)
+
+
+@pytest.mark.parametrize("code, is_blamed", [(1, True), (-11, False)])
+def test_stall_explains_a_failed_start_but_no_memory_error(run, code, is_blamed):
+    run.log.nodes.startup_failure, run.log.machine.shortages = "n1 did not come up", [(0, Shortage.STALL)]
+    crash(run, None, "", code, crashed=False, starts_again=False)
+    assert any(finding.is_failure for finding in run.analyze_findings()) != is_blamed
+
+
+@pytest.mark.parametrize(
+    "shortage, seconds, output, code, fields, expected",
+    [
+        (Shortage.OOM_KILL, 4, "", -9, {}, "infrastructure"),
+        (Shortage.OOM_KILL, 4, "", -9, {"has_memory_limit": True}, "unexplained"),
+        (Shortage.OOM_KILL, 30, "", -9, {}, "unexplained"),
+        (Shortage.OOM_KILL, 4, "", -11, {}, "violation"),
+        (Shortage.LOW_MEMORY, 4, "FATAL out of memory\n", 1, {}, "infrastructure"),
+        (Shortage.LOW_MEMORY, 4, PANIC, 2, {}, "violation"),
+        (Shortage.STALL, 4, "FATAL out of memory\n", 1, {}, "violation"),
+    ],
+)
+def test_machine_is_blamed_only_for_a_measured_shortage_that_fits(
+    run, shortage, seconds, output, code, fields, expected
+):
+    run.log.machine.shortages = [(seconds * SECOND, shortage)]
+    crash(run, None, output, code, **fields)
+    assert answer(run) == expected
