@@ -21,7 +21,7 @@ START_RULE = "start"
 
 
 class CrashCheck(NamedTuple):
-    exits: list[Finding]  # for the exits that have not ended the run
+    exits: list[Finding]  # for the exits that have not ended the run, and for a start that failed
     excused: list[ExcusedCrash]
     error_ranges: list[tuple[Path, int, int]]  # see `LogCheck`
 
@@ -36,10 +36,9 @@ def check_crashes(log: RunLog) -> CrashCheck:
     findings = [finding for finding in findings if not _is_logged_by_node(exits, finding, logs.findings)]
     if symptom := log.nodes.startup_failure:
         has_violation = any(finding.is_violation for finding in (*findings, *log.findings))
-        if not has_violation:
-            log.findings.append(_make_startup_finding(symptom, findings.pop() if findings else None))
-        findings = [
-            replace(finding, evidence=f"{finding.evidence}\nthe cluster did not come up") for finding in findings
+        causes = [] if has_violation else [_make_startup_finding(symptom, findings.pop() if findings else None)]
+        findings = causes + [
+            replace(each, evidence=f"{each.evidence}\nthe cluster did not come up") for each in findings
         ]
     return CrashCheck(findings, [*list_excused_exits(exits), *logs.excused], logs.error_ranges)
 

@@ -28,6 +28,7 @@ from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describ
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS
 from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits
 from splitbrain.harness.record.fault_history import find_last_crash_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import CRASH_LOOP_EXITS, RunLog
@@ -119,7 +120,7 @@ def _find_nodes_that_stayed_down(exits: NodeExits) -> set[str]:
     # A node that is down without exiting again and again may only be slow to start.
     late = [each.node for each in exits if each.at_ns > log.recovery.start_ns and not each.facts.is_worker]
     down = {node for node in log.nodes.down if late.count(node) >= CRASH_LOOP_EXITS}
-    down |= {node for _, node in log.final.unresponsive_nodes}
+    down |= {node for _, node in log.final.unresponsive_nodes} & find_nodes_down_by_exits(log)
     if log.nodes.abandoned:  # The others have had less time, and may need those nodes.
         looping = {node for node in down if len(list_failed_starts(exits, node)) >= CRASH_LOOP_EXITS}
         down = {node for node in looping if not may_be_waiting(exits, node)}

@@ -48,7 +48,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.answers import has_read_succeeded, is_normal_rejection, list_proving_updates
-from splitbrain.harness.record.calm_periods import find_exiting_nodes, has_fault_in_force
+from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits, has_fault_in_force
 from splitbrain.harness.record.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.record.fault_history import describe_fault_with_actual_target, phases_reached_by_each_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
@@ -57,7 +57,6 @@ from splitbrain.harness.util.text import format_count, join_with_and
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
-FIRST_START_RULE = "first-start"
 SLOW_RULE = "slow"
 # Fewer failures could be bad luck, such as transactions that conflict.
 MIN_FAILED_UPDATES = 10
@@ -100,16 +99,6 @@ def check_liveness(log: RunLog, slumps: SlumpDetector, exited_nodes: Collection[
     return []
 
 
-def find_nodes_down_by_exits(log: RunLog) -> set[str]:
-    """An exit explains an outage only while its node is down, and not if the node has started and then hangs."""
-    absent = {*log.nodes.down, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
-    return absent & find_exiting_nodes(log, _find_end_ns(log))
-
-
-def _find_end_ns(log: RunLog) -> int:
-    return max((at_ns for at_ns, *_ in log.operations.completions[-1:]), default=0)
-
-
 def _judge(log: RunLog, rule: str, lines: Sequence[str], doubt: str | None = None, **fields: str) -> Finding:
     doubt = doubt or _find_general_doubt(log)
     outcome = Outcome.INCONCLUSIVE if doubt else Outcome.VIOLATION
@@ -133,7 +122,7 @@ def _is_set_aside(log: RunLog, start_ns: int) -> bool:
     """Returns whether a failure that has lasted from `start_ns` to the end says nothing about the store."""
     if any(step.phase == FaultPhase.HEAL_FAILED for step in log.faults.steps):
         return True
-    return has_stalled(log) and explain_delay(log, start_ns, _find_end_ns(log), log.max_outage_ns) is not None
+    return has_stalled(log) and explain_delay(log, start_ns, log.last_completion_ns, log.max_outage_ns) is not None
 
 
 def _describe_end(log: RunLog) -> str:

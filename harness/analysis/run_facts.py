@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.analysis.history_findings import correct_responding_nodes
-from splitbrain.harness.analysis.liveness import find_nodes_down_by_exits
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import MARGIN_NS, RunFacts
 from splitbrain.harness.outcome import Check
+from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS
 

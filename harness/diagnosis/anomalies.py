@@ -175,6 +175,8 @@ _OF_NODES = (
     AnomalyType("liveness/down", "a member stayed down", follows_from=("exit",)),
     AnomalyType("liveness/recovery", "the cluster did not recover from a fault", follows_from=("exit",)),
     AnomalyType("liveness/restart", "reads lagged after the final restart"),
+    AnomalyType("liveness/start", "the cluster did not come up"),
+    AnomalyType("liveness/time-limit", "the run did not end within its time limit"),
     AnomalyType("liveness/responses", "the adapter could not read the store's responses"),
     AnomalyType("liveness/load", "most requests failed from the start"),
     AnomalyType("liveness/failover", "an absent leader was not replaced"),

@@ -18,6 +18,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import RecordedExit
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 RESTART_DELAY_NS = 5 * SECOND  # the longest that the supervisor leaves a node down after its exit
@@ -37,7 +38,7 @@ def list_calm_periods(log: RunLog, without_fault: str = "") -> list[CalmPeriod]:
         start_ns = max(start_ns, until_ns)
     if start_ns < NEVER_NS:
         gaps.append((start_ns, NEVER_NS))
-    exits_ns = sorted({each.at_ns for each in log.nodes.recorded_exits})
+    exits_ns = sorted({each.at_ns for each in _list_outages(log)})
     periods = []
     for start_ns, end_ns in gaps:
         bounds = [start_ns, *(at_ns for at_ns in exits_ns if start_ns < at_ns < end_ns), end_ns]
@@ -59,9 +60,18 @@ def has_fault_in_force(log: RunLog) -> bool:
 def find_exiting_nodes(log: RunLog, now_ns: int) -> set[str]:
     """Returns the nodes whose exits may still keep them down. The others have had their time to recover since."""
     since_ns = now_ns - RESTART_DELAY_NS - log.max_outage_ns
-    events = [each.event for each in log.nodes.recorded_exits if each.at_ns > since_ns]
+    return {*log.nodes.abandoned, *(each.event.node for each in _list_outages(log) if each.at_ns > since_ns)}
+
+
+def find_nodes_down_by_exits(log: RunLog) -> set[str]:
+    """An exit explains an outage only while its node is down, and not if the node has started and then hangs."""
+    absent = {*log.nodes.down, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
+    return absent & find_exiting_nodes(log, log.last_completion_ns)
+
+
+def _list_outages(log: RunLog) -> list[RecordedExit]:
     without_outage = {EventKind.WORKER_CRASHED, EventKind.CRASHED_AT_SHUTDOWN}
-    return {*log.nodes.abandoned, *(event.node for event in events if event.kind not in without_outage)}
+    return [each for each in log.nodes.recorded_exits if each.event.kind not in without_outage]
 
 
 def _iter_times_in_force(log: RunLog, without_fault: str = "") -> Iterator[tuple[int, int]]:

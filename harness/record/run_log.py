@@ -126,6 +126,10 @@ class RunLog(msgspec.Struct):
         )
 
     @property
+    def last_completion_ns(self) -> int:
+        return self.operations.completions[-1][0] if self.operations.completions else 0
+
+    @property
     def has_node_failure(self) -> bool:
         """Returns whether a finding about a node has ended the run. Those for exits exist only in the analysis."""
         return any(finding.check in NODE_FAILURE_CHECKS for finding in self.findings)

@@ -65,7 +65,8 @@ class Recovery(msgspec.Struct):
     stuck_workloads: list[str] | None = None  # those whose updates did not come back; None if that was not tested
     waited_ns: dict[str, int] = {}  # how long the harness waited for "reads" and "updates"
     outage_ns: dict[str, int] = {}  # for how long the final "reads" were seen to fail, if they came back
-    stuck_step: tuple[str, str] | None = None  # what simulated nodes did not do, such as "commit", and what they showed
+    # A step that the nodes provably did not take, such as "commit" in the simulator, and what they showed.
+    stuck_step: tuple[str, str] | None = None
     has_lacked_probe: bool = False  # Reads lagged after the final restart, and no workload could send an update.
 
 

@@ -10,13 +10,10 @@ import shutil
 from collections.abc import Callable
 from dataclasses import replace
 
-from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.cluster import StartupError
 from splitbrain.harness.clusters.first_start import FirstStart
-from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.first_leader import await_first_leader
-from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, FIRST_START_RULE
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.util.signals import defer_interrupts
 
@@ -49,8 +46,7 @@ def judge_failed_first_start(
             symptom,
             "it came up in a second try without that crash",
         ]
-        evidence = "\n".join([*lines, *FIRST_START_FACTS])
-        log.findings.append(Finding(Outcome.VIOLATION, Check.LIVENESS, FIRST_START_RULE, evidence=evidence))
+        log.recovery.stuck_step = FIRST_START_RULE, "\n".join([*lines, *FIRST_START_FACTS])
 
 
 def _start_without_crash(inputs: SessionInputs, open_session: Callable[[SessionInputs], ClusterSession]) -> None:

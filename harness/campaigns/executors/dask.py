@@ -32,6 +32,7 @@ from splitbrain.harness.campaigns.executors.local_process_pool import (
     WorkerPool,
     compute_job_timeout_seconds,
     make_failed_job_result,
+    make_timed_out_job_result,
 )
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.recovery import read_stored_run
@@ -149,6 +150,8 @@ class DaskPool(WorkerPool):
         response, folder_zip = future.result()
         # The folder is unpacked even if the job's process died, because its history may still show a violation.
         run_folder = _unpack_run_folder(folder_zip, self._out / job.plan.name)
+        if response == dask_task.TIMED_OUT:
+            return make_timed_out_job_result(job, compute_job_timeout_seconds(job, self._timeout_seconds))
         if not response.startswith(b"{"):
             return make_failed_job_result(job, response.decode())
         result = msgspec.json.decode(response, type=JobResult)

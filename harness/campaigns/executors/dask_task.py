@@ -14,26 +14,32 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import zipfile
 from pathlib import Path
 from typing import Any
+
+TIMED_OUT = b"timed out"
 
 
 def run_job_on_worker(source_zip: bytes, digest: str, job_json: bytes, timeout_seconds: float) -> tuple[bytes, bytes]:
     """Runs a job in a subprocess of this Dask worker, and returns (result as JSON, zipped results folder).
 
-    If the subprocess exits or times out without a result, an error message takes the place of the JSON.
+    If the subprocess exits without a result, an error message or `TIMED_OUT` takes the place of the JSON.
     """
     process = _get_thread_subprocess(source_zip, digest)
     with tempfile.TemporaryDirectory(prefix="splitbrain-run-") as folder:
         process.stdin.write(folder.encode() + b"\n" + job_json + b"\n")
         process.stdin.flush()
+        deadline = time.monotonic() + timeout_seconds
         kill_timer = threading.Timer(timeout_seconds, process.kill)
         kill_timer.start()
         response = process.stdout.readline()
         kill_timer.cancel()
         if not response.endswith(b"\n"):
             response = b"the process of this run ended with status %d" % process.wait()
+            if time.monotonic() >= deadline:
+                response = TIMED_OUT
         return response, _zip_folder(Path(folder))
 
 

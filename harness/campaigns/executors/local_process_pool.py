@@ -33,6 +33,8 @@ from splitbrain.harness.campaigns.jobs import (
     summarize_run_for_campaign,
 )
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
@@ -192,11 +194,12 @@ class LocalProcessPool(WorkerPool):
         may_drop = worker.interrupted and not self._keep_interrupted
         if may_drop and (result is None or is_interrupted_without_failure(result.record)):
             return None
+        if timed_out:
+            return make_timed_out_job_result(worker.job, worker.timeout_seconds)
         if result is None:
-            cause = _describe_process_exit(worker.process)
-            if timed_out:
-                cause = f"was killed after {worker.timeout_seconds:.0f} s, its time limit"
-            return make_failed_job_result(worker.job, f"the process of this run {cause}")
+            return make_failed_job_result(
+                worker.job, f"the process of this run {_describe_process_exit(worker.process)}"
+            )
         if worker.meter:
             if worker.job.plan.cluster == "docker" and result.record.run:
                 with contextlib.suppress(OSError):
@@ -232,6 +235,15 @@ def compute_job_timeout_seconds(job: Job, configured_seconds: float) -> float:
 def make_failed_job_result(job: Job, reason: str) -> JobResult:
     """Returns the result for a job that could not finish because of an infrastructure error."""
     return _wrap_in_job_result(job, make_result_for_unstarted_run(job.plan, reason))
+
+
+def make_timed_out_job_result(job: Job, seconds: float) -> JobResult:
+    """On real nodes this is an unexplained failure, since waiting for a store that hangs makes a run long."""
+    reason = f"the process of this run was killed after {seconds:.0f} s, its time limit"
+    record = make_result_for_unstarted_run(job.plan, reason)
+    if job.plan.cluster != "sim":
+        record.findings = [Finding(Outcome.INFRASTRUCTURE, Check.LIVENESS, "time-limit", evidence=reason)]
+    return _wrap_in_job_result(job, record)
 
 
 def _wrap_in_job_result(job: Job, record: RunResult) -> JobResult:

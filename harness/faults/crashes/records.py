@@ -99,6 +99,7 @@ PHASE_DESCRIPTIONS = {
 FIRST_START_ADVICE = (
     "if the adapter's own set-up was interrupted, start the node through `sh -c`: a search then spares its first start"
 )
+FIRST_START_RULE = "first-start"
 FIRST_START_FACTS = (
     "no data was at stake, since no client had sent anything before that crash",
     "if an interrupted first start needs an operator, set `survives_first_start_crash = False` in the adapter",

@@ -11,10 +11,10 @@ from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
-from splitbrain.harness.analysis.liveness import FIRST_START_RULE
 from splitbrain.harness.analysis.outages import OUTAGE_RULE
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
+from splitbrain.harness.faults.crashes.records import FIRST_START_RULE
 from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.counterexample import (

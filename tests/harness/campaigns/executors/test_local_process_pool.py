@@ -21,6 +21,7 @@ from splitbrain.harness.campaigns.jobs import (
     summarize_run_for_campaign,
 )
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError
 from tests.support.harness.real_time_polling import wait_until
@@ -89,12 +90,14 @@ def test_only_sigkill_is_attributed_to_a_lack_of_memory() -> None:
     assert result.record.reasons[0].endswith(f"was killed by signal {signal.SIGUSR2.value}")
 
 
-def test_process_that_exceeds_the_timeout_is_killed_and_is_an_infrastructure_error() -> None:
+@pytest.mark.parametrize("cluster, failures", [("sim", []), ("local", ["liveness/time-limit"])])
+def test_process_that_exceeds_the_timeout_is_killed_and_a_real_store_may_be_the_reason(cluster, failures) -> None:
     pool = LocalProcessPool(timeout_seconds=0.4, job_runner=lambda _job: time.sleep(3600))
-    pool.submit_job(make_job(1))
+    pool.submit_job(make_job(1, cluster))
     (result,) = wait_for_all_results(pool)
     assert result.record.outcome == Outcome.INFRASTRUCTURE
     assert "killed after 0 s" in result.record.reasons[0]
+    assert list(select_failures(result.record.findings)) == failures
 
 
 def test_interrupted_job_has_a_result_only_if_it_found_a_violation(tmp_path: Path) -> None:
