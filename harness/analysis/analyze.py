@@ -1,19 +1,34 @@
-"""Decides the outcome of a run from its log. The analysis does not modify the log, write files or use the cluster.
+"""Judges a run from its log alone. Every command that runs a test gets its findings and its outcome from here.
 
-Every command that runs a test gets its outcome from this module. The command `splitbrain check`, which can recheck a
-saved run, also calls `check_workload_history`. So a history gets the same verdict from every command.
+**Something is set aside only on evidence. What cannot be explained is named, and the user is asked about it once.**
+So a finding is one of three things. A *violation* has proof. An *unexplained* failure has none, but the store may be
+the reason: it has a signature, and fails a night until it is marked. A *shortfall* of Splitbrain or the machine says
+nothing about the store, and only that may be tolerated (`harness/runner/classification.py`).
 
-| module | findings |
-|---|---|
-| `history_findings.py` | histories that break the store's consistency model |
-| `raft/` | broken invariants of Raft |
-| `crashes.py` | exits of nodes and errors in their logs, by the rules of `excuses.py`; a cluster that never came up |
-| `liveness.py` | a healed cluster that does not serve |
-| `outages.py` | no progress under a sick leader, despite the adapter's promise |
-| `replica_comparison.py` | replicas that stay different |
-| `pass_criteria.py`, `durability.py`, `resource_growth.py` | runs that have tested too little to pass |
+1. **A wrong result is a violation,** whatever else has happened: no fault or shortage permits one. That covers the
+   history (`history_findings.py`), Raft's invariants (`raft/`), and replicas that stay different, which the loop
+   compares.
+2. **What worked must work again** (`liveness.py`), for each node, key and kind of operation. The store's time counts
+   from each restart or heal, while no other fault is in force, since a store may wait for its peers. An open port shows
+   nothing either way. The measure is the store's own earlier share of answers, beyond chance, because stores differ in
+   what they refuse. A conflict, a failed comparison and a redirect are answers.
+3. **No store is blamed for what it has never done.** The adapter may be wrong about a request that has never succeeded,
+   and a node that refuses may be a standby, unless all nodes once served at the same time. Slowness and a missed
+   default timeout break no promise. Such failures are unexplained at most. Under a sick leader, only an adapter's
+   promise makes an outage a violation (`outages.py`).
+4. **A crash is explained only by its cause or by the adapter** (`excuses.py`): its output names what a fault did, or it
+   is declared. A fault that was merely in force explains nothing, since faults are what brings out bugs. Any other
+   failed assertion or memory error is a violation, in any process and from the first start to the last stop. So is a
+   crash without a fault, and a member that never stays up again. The rest is unexplained.
+5. **An exit explains an outage only while its node is down.** Otherwise the mark of a harmless exit would hide a dead
+   cluster. Likewise, a failure is a symptom of another only if something links them (`harness/diagnosis/symptoms.py`).
+6. **The machine is blamed only for what was measured** (`machine_shortages.py`, `slowdowns.py`). "No space left" in a
+   log may come from a fault, or from a limit of the store's own.
+7. **A pass is earned** (`pass_criteria.py`, `durability.py`): the faults took effect, and enough operations succeeded.
+   A run that misses that is a shortfall, unless the store refused the load, replaced no leader or kept growing. What a
+   pass did not test, and what was too brief to judge, is a caveat (`caveats.py`).
 
-`harness/diagnosis/symptoms.py` then sets aside the violations that others explain.
+The analysis changes no log, writes no file and uses no cluster, so `report --reanalyze` can repeat it.
 """
 
 from __future__ import annotations
