@@ -134,6 +134,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "ordered.kinds",
             "queues",
             "strings",
+            "transactions",
             "watch",
         },
     },

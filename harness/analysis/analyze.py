@@ -45,7 +45,7 @@ from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
-from splitbrain.harness.analysis.crashes import check_crashes
+from splitbrain.harness.analysis.crashes import CrashCheck, check_crashes
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.late_recoveries import evaluate_recovery_times
@@ -160,10 +160,10 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
-    findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes.exits)
+    findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes)
     if not any(finding.is_violation for finding in findings) and (unmet := evaluate_durability_criteria(log)):
         criteria += unmet
-        findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes.exits)
+        findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes)
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
@@ -262,18 +262,19 @@ def _collect_findings(
     criteria: list[PassCriterion],
     verdicts: dict[str, Verdict],
     slumps: SlumpDetector,
-    exits: list[Finding],
+    crashes: CrashCheck,
 ) -> list[Finding]:
     """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
     infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-    liveness_failures = check_liveness(log, slumps, {finding.node for finding in exits})
+    exited_nodes = {finding.node for finding in crashes.exits}
+    liveness_failures = [] if crashes.has_ended_run else check_liveness(log, slumps, exited_nodes)
 
     findings = _history_findings_by_time(log, verdicts)
     findings += log.findings_of_checks(Check.ASSERTION, Check.INVARIANT)
     for node in raft.nodes_with_gaps:
         findings.append(Finding(Outcome.INCONCLUSIVE, Check.EVENTS, node=node, evidence=ADVICE_LOWER_RATE))
     findings += log.findings_of_checks(Check.EXIT)
-    findings += exits
+    findings += crashes.exits
     findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
     findings += infrastructure_errors
     findings += log.findings_of_checks(Check.PASS_CRITERION)

@@ -32,13 +32,13 @@ def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
     return [*describe_outages(log), *log.caveats, *_describe_clock_steps(log)]
 
 
-def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDetector) -> list[str]:
+def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDetector | None = None) -> list[str]:
     caveats = [*list_caveats_for_any_outcome(log), *_describe_unread_roles(log), *_describe_missing_faults(log)]
     caveats += _describe_unfinished_moves(log)
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)
     caveats += describe_untested_durability(log)
-    caveats += describe_oddities(log, slumps)
+    caveats += describe_oddities(log, slumps or SlumpDetector.from_log(log))
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))

@@ -24,6 +24,7 @@ class CrashCheck(NamedTuple):
     exits: list[Finding]  # for the exits that have not ended the run, and for a start that failed
     excused: list[ExcusedCrash]
     error_ranges: list[tuple[Path, int, int]]  # see `LogCheck`
+    has_ended_run: bool
 
 
 def check_crashes(log: RunLog) -> CrashCheck:
@@ -40,7 +41,7 @@ def check_crashes(log: RunLog) -> CrashCheck:
         findings = causes + [
             replace(each, evidence=f"{each.evidence}\nthe cluster did not come up") for each in findings
         ]
-    return CrashCheck(findings, [*list_excused_exits(exits), *logs.excused], logs.error_ranges)
+    return CrashCheck(findings, [*list_excused_exits(exits), *logs.excused], logs.error_ranges, exits.has_ended_run())
 
 
 def _is_logged_by_node(exits: NodeExits, finding: Finding, logged: Sequence[Finding]) -> bool:

@@ -1,7 +1,8 @@
-"""Measures whether the machine runs short of memory, or stalls, so that no store is blamed for that."""
+"""Measures whether the machine is busy, runs short of memory, or stalls, so that no store is blamed for that."""
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from pathlib import Path
@@ -9,9 +10,22 @@ from pathlib import Path
 from splitbrain.harness.record.subjects import Shortage
 from splitbrain.harness.util.units import SECOND
 
+LOAD_FILE = Path("/proc/loadavg")
 INTERVAL_SECONDS = 0.25
 MIN_STALL_NS = 2 * SECOND
 MIN_AVAILABLE_KIB = 64 << 10
+
+
+def measure_load() -> float:
+    """Returns the threads for each core that could run right now, apart from the caller; 0 if that is unknown.
+
+    The load average itself lags by a minute. Like it, the count covers the whole host, also from inside a container.
+    """
+    try:
+        runnable = int(LOAD_FILE.read_text().split()[3].partition("/")[0])
+    except (OSError, IndexError, ValueError):
+        return 0.0
+    return round(max(0, runnable - 1) / (os.cpu_count() or 1), 2)
 
 
 class HostMonitor:

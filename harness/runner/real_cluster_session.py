@@ -12,7 +12,7 @@ from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.host_clock import HostClockMonitor
-from splitbrain.harness.clusters.host_load import measure_load
+from splitbrain.harness.clusters.host_monitor import measure_load
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.rare_effects import RareEffectDetector
 from splitbrain.harness.clusters.real_cluster import COMMAND_SECONDS, RealCluster

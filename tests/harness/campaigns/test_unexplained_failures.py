@@ -192,7 +192,7 @@ def test_search_on_real_nodes_names_it(capsys):
     groups = [(group.signature, group.is_unexplained) for group in summarize_groups(results)]
     assert groups == [("stale-read/follower", False), ("liveness/start", True)]
     print_results_of_runs(results[:2])
-    assert "start (unexplained)" in capsys.readouterr().out
+    assert "did not come up (unexplained)" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("findings, outcome", [([IDLE], "pass"), ([IDLE, HUNG], "inconclusive")])

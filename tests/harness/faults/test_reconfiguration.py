@@ -132,7 +132,7 @@ def test_follower_stands_in_for_a_leader_that_cannot_be_removed(cluster, can_rem
 def test_no_failover_is_awaited_while_members_are_missing(monkeypatch):
     monkeypatch.setattr(fault_timing, "find_leader_isolation_period", lambda *_: LeaderAbsence(0, None))
     steps = [FaultProgress("members-1", FaultPhase.STEP, 0, {LEAVING: ["n2"]})]
-    log = Mock(plan=Plan(), baseline_end_ns=1, fault_steps=steps)
+    log = Mock(plan=Plan(), times=Mock(baseline_end_ns=1), faults=Mock(steps=steps))
     log.fault_by_id.return_value.family = "kill"
     timing = fault_timing.FaultTiming(log, 100, is_replay=False)
     assert not timing.fault_to_prolong("kill-1", 2)

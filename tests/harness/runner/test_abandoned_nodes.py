@@ -88,10 +88,15 @@ def test_surviving_nodes_are_still_read(run_with_known_exit):
     assert {finding.check for finding in result.findings if finding.is_violation} == {"exit", "history"}
 
 
-@pytest.mark.parametrize("message", ["", "out of paper", "panic: out of paper", "cannot load the snapshot"])
+@pytest.mark.parametrize("message", ["", "out of paper", "panic: no quorum", "cannot load the snapshot"])
 def test_node_that_waits_by_exiting_is_not_accused(make_run, message):
     result = make_run(make_cluster(message, until_seconds=50), faults=(), rate=20.0)
     assert result.outcome != "violation"
+
+
+def test_panic_at_a_start_without_any_fault_is_no_waiting(make_run):
+    result = make_run(make_cluster("panic: out of paper", until_seconds=50), faults=(), rate=20.0)
+    assert result.outcome == "violation"
 
 
 def test_node_is_not_abandoned_while_a_peer_is_starting(run_with_known_exit):

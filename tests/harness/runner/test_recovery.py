@@ -103,9 +103,9 @@ def test_store_that_turns_read_only_soon_after_the_heal_does_not_pass(make_run):
     assert compute_violation_signatures(result.findings) == ("liveness/updates",)
 
 
-def test_kind_of_operation_that_does_not_come_back_is_a_caveat(make_run):
+def test_kind_of_operation_that_does_not_come_back_is_a_violation(make_run):
     result = make_run(make_cluster({"cas"}, math.inf), **FAULTS)
-    assert any("no cas succeeded after the last fault" in caveat for caveat in result.caveats)
+    assert compute_violation_signatures(result.findings) == ("liveness/operation/cas",)
 
 
 @pytest.mark.thorough

@@ -520,13 +520,11 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
     result = make_run(cluster, recovery_seconds=1.0)
     assert result.outcome == outcome
     assert read_run_file(result, "history.jsonl")[-1]["t"] > 9 * SECOND
-    if outcome == "violation":
-        assert result.reasons[0].startswith(
-            "safety: exit: n2 exited" if crashed else "safety: exit: n2 could not start again"
-        )
-        assert (
-            f"; its last lines: out of paper; exit status {cluster.exit_fields['code']} at 3.0 s" in result.reasons[0]
-        )
+    if crashed:
+        assert result.reasons[0].startswith("safety: exit: n2 exited")
+        assert "; its last lines: out of paper; exit status 134 at 3.0 s" in result.reasons[0]
+    elif is_unresponsive:  # It has started since, so that one exit does not explain this.
+        assert result.reasons[0].startswith("liveness: after all faults had healed, n2 served no read")
 
 
 @pytest.mark.thorough

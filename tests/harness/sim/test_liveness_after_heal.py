@@ -104,7 +104,7 @@ def test_cluster_that_serves_only_reads_fails_liveness_at_the_commit() -> None:
 def test_node_that_never_catches_up_fails_liveness_at_the_convergence() -> None:
     log, _ = run_on_fake_cluster(FakeCluster(), FakeIntrospection(lagging_polls=float("inf")))
     assert find_first_failure(log) == FailedCheck(Check.LIVENESS, "converge")
-    assert LAGGING_NODE in log.findings[0].evidence
+    assert LAGGING_NODE in analyze_run(log).findings[0].evidence
 
 
 def test_cluster_without_introspection_is_checked_only_by_its_final_reads() -> None:
