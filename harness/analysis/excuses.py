@@ -9,6 +9,7 @@ to give up. Any other exit is *plain*. A crash is set aside only on evidence, an
 1. The node's files were damaged, or a failpoint was told to crash it. Any crash may follow.
 2. The crash matches the adapter's `expected_crashes`, or names the error with which a fault failed a call. Neither
    explains a memory error under a write fault: a store may give up on a full disk, but that one has mishandled it.
+   Only a fatal line counts as part of a panic or an assertion, since a broken store logs the error too.
 3. It is no memory error, and names a timeout while the node's disk hung, or a network error while the node started.
    No call fails on a hung disk, so only a watchdog has a reason to stop.
 4. It is no bug report, and
@@ -152,7 +153,7 @@ def judge_crash(log: RunLog, crash: CrashFacts) -> Judgment:
 
 def advise_on_unexplained_crash(judgment: Judgment, pattern: str) -> list[str]:
     return [
-        f"a correct store may crash like this, since {judgment.reason}; but nothing shows that this was the cause",
+        f"a correct store may crash like this, since {judgment.reason}; but its message does not name that cause",
         f"if the store does so by design, add {pattern!r} to `expected_crashes` in the adapter",
         "otherwise fix it, or mark it as known with `triage`",
     ]

@@ -165,7 +165,11 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
     if not facts.is_worker:
         lines.append(summarize_node_output(judged.fields, separator="\n") or "it wrote nothing")
     lines += _describe_site(judged)
-    when = f"at {judged.at_ns / SECOND:.1f} s" if judged.at_ns >= 0 else "before the load"
+    when = (
+        f"at {judged.at_ns / SECOND:.1f} s"
+        if judged.at_ns >= 0 and not log.nodes.startup_failure
+        else "before the load"
+    )
     lines.append(f"exit status {judged.fields.get('code')} {when}")
     if facts.exit_signal in CRASH_SIGNALS:
         lines[-1] += f" ({signal.Signals(facts.exit_signal).name})"
