@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
-from splitbrain.harness.analysis.slowdowns import BUSY_SLOWDOWN, explain_delay
+from splitbrain.harness.analysis.slowdowns import BUSY_SLOWDOWN, explain_delay, was_idle
 from splitbrain.harness.analysis.slumps import CHANCE, SUSPICIOUS_CHANCE, Share, Slump, SlumpDetector, is_slowness
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -30,7 +30,9 @@ class Delay(NamedTuple):
     start_ns: int
     length_ns: int
     node: str = ""
+    is_start: bool = False  # It is the time until the node opened its port.
     excuse: str | None = None  # how the machine explains it
+    doubt: str | None = None  # how it may have contributed
 
     def describe(self) -> str:
         return f"{self.subject} for at least {self.length_ns / SECOND:.1f} s, from {self.start_ns / SECOND:.1f} s on"
@@ -78,6 +80,10 @@ def evaluate_recovery_times(log: RunLog, slumps: SlumpDetector) -> Iterator[Pass
         yield PassCriterion("recovery in time", required, f"that {delay.describe()}", met=False, advice=advice)
 
 
+def has_started_late(log: RunLog) -> bool:
+    return any(_iter_late_ports(log))
+
+
 def has_recovered_late(log: RunLog, slumps: SlumpDetector) -> bool:
     """Also true if some slump or stuck key has not ended."""
     has_slump = any(slump.goes_on for slump in slumps.list_open_slumps())
@@ -87,8 +93,11 @@ def has_recovered_late(log: RunLog, slumps: SlumpDetector) -> bool:
 def _add_excuse(log: RunLog, delay: Delay) -> Delay:
     if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `was_fair` has judged the machine.
         return delay
-    end_ns = delay.start_ns + delay.length_ns
-    return delay._replace(excuse=explain_delay(log, delay.start_ns, end_ns, log.max_outage_ns))
+    period = delay.start_ns, delay.start_ns + delay.length_ns
+    excuse = explain_delay(log, *period, log.max_outage_ns)
+    if excuse and delay.is_start and was_idle(log, delay.node, *period, log.max_outage_ns):
+        return delay._replace(doubt=f"{excuse}, although {delay.node} was mostly idle")
+    return delay._replace(excuse=excuse)
 
 
 def _iter_fault_recoveries(log: RunLog) -> Iterator[FaultRecovery]:
@@ -111,7 +120,7 @@ def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
         if is_late and recovery.awaits_ports and find_corrupted_nodes(log, recovery.end.at).isdisjoint(nodes):
             node = nodes[0] if len(nodes) == 1 else ""
             subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
-            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node)
+            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node, is_start=True)
 
 
 def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:

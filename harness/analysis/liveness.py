@@ -21,7 +21,7 @@ Such a failure is a violation only if there is no *doubt*, and otherwise unexpla
 - The request has never worked, or the adapter raises. The adapter may have a wrong path or password.
 - The store answers, but more slowly. No guarantee limits latency.
 - It has missed only the default timeout, which nobody has promised.
-- This machine has stalled, or the end of some fault was not confirmed.
+- This machine has stalled or was busy, but not enough to account for it, or the end of some fault was not confirmed.
 
 Only evidence sets a failure aside: a node has damaged files, its exits keep it down and are reported themselves, or a
 measured stall or load of this machine accounts for the time (`slowdowns.py`). The run then passes with a caveat, or
@@ -357,5 +357,5 @@ def _check_delays(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> 
         f"the store recovered, but {delay.describe()}",
         f"{limit} {log.max_outage_ns / SECOND:.3g} s; {ADVICE_RECOVERY_TIMEOUT}",
     ]
-    doubt = _doubt_external_cluster(log) if is_promised else "the adapter promises no shorter time"
+    doubt = (delay.doubt or _doubt_external_cluster(log)) if is_promised else "the adapter promises no shorter time"
     yield _judge(log, SLOW_RULE, lines, doubt, node=delay.node)

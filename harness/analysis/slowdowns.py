@@ -32,6 +32,16 @@ def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> s
     return None
 
 
+def was_idle(log: RunLog, node: str, start_ns: int, end_ns: int, allowed_ns: int) -> bool:
+    """Returns whether a node that started at `start_ns` did too little work for the load to have made it that late."""
+    own = [each for each in log.nodes.resource_samples if each.get("node") == node and "cpu_seconds" in each]
+    cpu_seconds = [each["cpu_seconds"] for each in own if start_ns <= each["t"] <= end_ns]
+    if not cpu_seconds or has_stalled(log):
+        return False
+    lost_ns = max(cpu_seconds) * SECOND * (measure_slowdown(log, start_ns, end_ns) - 1)
+    return end_ns - start_ns > allowed_ns + STALL_REACH * lost_ns
+
+
 def explain_timeouts(log: RunLog, start_ns: int, end_ns: int) -> str | None:
     """Returns how the machine explains that some requests timed out in that time."""
     slowdown = measure_slowdown(log, start_ns, end_ns)

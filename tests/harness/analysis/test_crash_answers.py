@@ -145,6 +145,14 @@ def test_declared_error_in_the_report_of_an_exit_needs_a_fault(run, fault, expec
     assert answer(run, fails_fast=True, log_errors=("got signal",)) == expected
 
 
+@pytest.mark.parametrize("last_seconds, checks", [(60, ["liveness"]), (5, ["exit"])])
+def test_explained_exit_stands_for_a_silent_node_only_while_it_may_keep_it_down(run, last_seconds, checks):
+    crash(run, DISK, "FATAL cannot write\n", 1)
+    run.log.final.unresponsive_nodes = [("register", "n1")]
+    run.log.operations.completions.append((last_seconds * SECOND, "register", "read", "fail"))
+    assert [finding.check for finding in run.analyze_findings()] == checks
+
+
 @pytest.mark.parametrize("code, count", [(-11, 1), (139, 1), (1, 2)])
 def test_crash_that_a_wrapper_passes_on_is_one_finding(run, code, count):
     run.exit_node("n1", 4, "", crashed=True, code=-11, stack=capture_stack("apply"), **WORKER)
