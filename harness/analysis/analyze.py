@@ -49,7 +49,7 @@ from splitbrain.harness.analysis.crashes import CrashCheck, check_crashes
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.late_recoveries import evaluate_recovery_times
-from splitbrain.harness.analysis.liveness import check_liveness
+from splitbrain.harness.analysis.liveness import SLOW_RULE, check_liveness
 from splitbrain.harness.analysis.machine_shortages import blame_machine
 from splitbrain.harness.analysis.outages import check_outages
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
@@ -89,6 +89,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits
 from splitbrain.harness.record.fault_history import (
     describe_fault_with_actual_target,
     is_membership_restored,
@@ -292,7 +293,9 @@ def _collect_findings(
         or (infrastructure_errors and not log.ending.completed)
     )
     if not was_cut_short:
-        findings += _unmet_criteria_findings(criteria, is_alone=not findings)
+        has_outage = any(each.is_failure and each.rule != SLOW_RULE for each in liveness_failures)
+        is_explained = has_outage or infrastructure_errors or find_nodes_down_by_exits(log) or not log.ending.completed
+        findings += _unmet_criteria_findings(criteria, is_alone=not findings, may_suspect_store=not is_explained)
     if not findings:
         return [_pass_finding(log)]
     findings = [blame_machine(log, finding) for finding in findings]
@@ -343,11 +346,12 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
     return findings
 
 
-def _unmet_criteria_findings(criteria: list[PassCriterion], *, is_alone: bool) -> list[Finding]:
+def _unmet_criteria_findings(
+    criteria: list[PassCriterion], *, is_alone: bool, may_suspect_store: bool
+) -> list[Finding]:
     """Returns a finding for each pass criterion that the run has not met, such as a minimum number of successes.
 
-    Other findings probably explain the unmet criteria. Only without any (`is_alone`) do these get advice, and may the
-    store be suspected.
+    Other findings probably explain the unmet criteria. Only without any (`is_alone`) do these get advice.
     """
     findings = []
     advice_given = set()
@@ -358,7 +362,7 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, is_alone: bool) -
         if is_alone and criterion.advice and criterion.advice not in advice_given:
             evidence += f"; {criterion.advice}"
             advice_given.add(criterion.advice)
-        if criterion.failure and is_alone:
+        if criterion.failure and may_suspect_store:
             evidence = f"{criterion.name}: {evidence}"
             findings.append(Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, criterion.failure, evidence=evidence))
         else:

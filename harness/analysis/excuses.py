@@ -10,25 +10,27 @@ to give up. Any other exit is *plain*. A crash is set aside only on evidence, an
 2. The crash matches the adapter's `expected_crashes`, or names the error with which a fault failed a call. Neither
    explains a memory error under a write fault: a store may give up on a full disk, but that one has mishandled it.
    Only a fatal line counts as part of a panic or an assertion, since a broken store logs the error too.
-3. It is no memory error, and names a timeout while the node's disk hung, or a network error while the node started.
+3. It is no memory error, and names a timeout while the node's disk hung, or a failed connection at a start.
    No call fails on a hung disk, so only a watchdog has a reason to stop.
 4. It is no bug report, and
    - the node was being removed; or
    - it names the clock or a lease, and a clock was wrong; or
-   - the node was starting, and it names a peer or a lock. For an abort, a peer must really have been missing.
+   - the node was starting, and it names a missing peer or a lock. For an abort, a peer must really have been missing.
 5. It is a plain exit after a failed call, at a start without peers, or under `fails_fast`. An abort that is no panic
    counts as plain under `fails_fast`, since watchdogs end that way. So does that of a worker, which has no last words.
-6. It was only logged, during the final shutdown, and is no memory error or explicit assertion. Threads stumble there.
+6. It is no memory error or explicit assertion, and at the final shutdown it was only logged, since threads stumble
+   there, or it names the interruption.
 
 **Unexplained.** The run is inconclusive, and asks the user to declare or mark the crash. A correct store may do this,
 but nothing shows that it had to:
 
 7. Anything but a memory error after a failed call. Under `memory` that too, since even the stack cannot grow.
 8. A plain exit at a start or during any fault, and SIGKILL from an unknown sender.
-9. An abort under `fails_fast`, at the final shutdown, about a timeout during a fault, or at a start that lacks or names
-   a peer. On a hung disk, any abort that is no panic.
-10. An assertion about the clock while a clock was wrong, or an exception about a peer that ends a start.
-11. Anything but a memory error or an explicit assertion in a cluster that never came up: its command may be wrong.
+9. An abort under `fails_fast`, about a timeout during a fault, or at a start without peers. On a hung disk, any abort
+   that is no panic.
+10. An assertion about the clock while a clock was wrong.
+11. Anything but a memory error or an explicit assertion: at the final shutdown; at a start, if it mentions a peer, a
+    lock or a timeout; and in a cluster that never came up, since its command may be wrong.
 
 **Violation.** All the rest: other bug reports and aborts, and exits without a fault. No rule covers a member that keeps
 crashing until the end of the run (`exit_findings.py`). Only a measurement blames the machine (`machine_shortages.py`).
@@ -56,7 +58,13 @@ from splitbrain.harness.faults.process.memory import MEMORY
 from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION
 from splitbrain.harness.nodes.crashes.record import CrashKind
-from splitbrain.harness.nodes.error_lines import CRASH_LINE, DISK_ERROR, NETWORK_ERROR, NO_MEMORY_ERROR
+from splitbrain.harness.nodes.error_lines import (
+    CONNECTION_ERROR,
+    CRASH_LINE,
+    DISK_ERROR,
+    NETWORK_ERROR,
+    NO_MEMORY_ERROR,
+)
 from splitbrain.harness.record.fault_history import find_removed_nodes, is_clock_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import RunLog
@@ -66,8 +74,8 @@ from splitbrain.harness.util.units import SECOND
 EXCUSE_GRACE_NS = 2 * SECOND
 
 CLOCK = re.compile(
-    r"(?<!vector )(?<!logical )clock|skew|drift|systemtime|\btime\b.*(backward|future|jump)"
-    r"|^(?=.*\blease\b).*(\blost|expired|renew|stale|timed out)",
+    r"(?<!vector )(?<!logical )clock|skew|drift|systemtime|\btime (\w+ ){0,3}(backward|future|jump)"
+    r"|^(?=.*\blease\b).*(\blost|expired|renew|is stale|timed out)",
     re.IGNORECASE,
 )
 LEASE = re.compile(r"\blease", re.IGNORECASE)
@@ -77,9 +85,10 @@ TIMEOUT = re.compile(
     re.IGNORECASE,
 )
 START_OBSTACLE = re.compile(
-    r"\bpeers?\b|quorum|no leader|\bjoin|connect|\breach|resolve|no such host|\block(ed|file)?\b",
-    re.IGNORECASE,
+    r"quorum|no leader|no peers|\bjoin|connect|\breach|resolve|no such host|\block(ed|file)?\b", re.IGNORECASE
 )
+INTERRUPTION = re.compile(r"interrupt|cancel|sigterm", re.IGNORECASE)
+PEER = re.compile(r"\bpeers?\b", re.IGNORECASE)
 # Conditions, calls and paths: there, `timeout` or `clock` is only a name.
 SOURCE_CODE = re.compile(
     r"(?<=Assertion )`[^`']*'|[\w.]+ ?([=!<>]=|[<>]|&&) ?[\w.]+|\S*/\S*\.\w+\S*|\S+\.\w+:\d+|^thread '.*?'"
@@ -92,19 +101,19 @@ FAILED_START = "the node could not start without its peers or a lock"
 EXCUSES_WITHOUT_FAULT = frozenset({DECLARED, FAILS_FAST, FAILED_START})
 
 
-class Answer(Enum):
+class Ruling(Enum):
     EXPLAINED = auto()
     UNEXPLAINED = auto()
     VIOLATION = auto()
 
 
 class Judgment(msgspec.Struct, frozen=True):
-    answer: Answer
+    ruling: Ruling
     reason: str = ""  # the excuse, or why an unexplained crash is no violation
 
     @property
     def excuse(self) -> str | None:
-        return self.reason if self.answer is Answer.EXPLAINED else None
+        return self.reason if self.ruling is Ruling.EXPLAINED else None
 
 
 class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,6 +147,11 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
         is_explicit_assertion = self.kind is CrashKind.ASSERTION and FAILED_ASSERTION.search(self.message)
         return self.kind is CrashKind.MEMORY_ERROR or bool(is_explicit_assertion)
 
+    @property
+    def may_name_obstacle(self) -> bool:
+        """A bug's message may mention a peer or a timeout too."""
+        return any(map(self.names, (START_OBSTACLE, PEER, NETWORK_ERROR)))
+
     def names(self, cause: re.Pattern[str]) -> bool:
         return any(cause.search(SOURCE_CODE.sub("", text)) for text in (self.message, self.lead_in))
 
@@ -145,10 +159,10 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
 def judge_crash(log: RunLog, crash: CrashFacts) -> Judgment:
     setting = _Setting(log, crash)
     if excuse := _find_excuse_for_any_kind(setting, crash) or _find_excuse_for_giving_up(setting, crash):
-        return Judgment(Answer.EXPLAINED, excuse)
+        return Judgment(Ruling.EXPLAINED, excuse)
     if doubt := _find_doubt(setting, crash):
-        return Judgment(Answer.UNEXPLAINED, doubt)
-    return Judgment(Answer.VIOLATION)
+        return Judgment(Ruling.UNEXPLAINED, doubt)
+    return Judgment(Ruling.VIOLATION)
 
 
 def advise_on_unexplained_crash(judgment: Judgment, pattern: str) -> list[str]:
@@ -241,9 +255,13 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> str | Non
             return _describe_failed_calls(fault)
     if setting.hung_disks and crash.kind is not CrashKind.MEMORY_ERROR and crash.names(TIMEOUT):
         return f"its disk hung ({setting.hung_disks[0].id})"
-    if crash.is_starting and crash.kind is not CrashKind.MEMORY_ERROR and crash.names(NETWORK_ERROR):
+    if crash.is_starting and crash.kind is not CrashKind.MEMORY_ERROR and crash.names(CONNECTION_ERROR):
         return FAILED_START
-    if crash.is_at_shutdown and crash.is_only_logged and not crash.is_certain_bug:
+    if (
+        crash.is_at_shutdown
+        and not crash.is_certain_bug
+        and (crash.is_only_logged or INTERRUPTION.search(crash.message))
+    ):
         return "the cluster was being shut down"
     return None
 
@@ -258,7 +276,9 @@ def _find_excuse_for_giving_up(setting: _Setting, crash: CrashFacts) -> str | No
         return clock
     if crash.is_plain and setting.failed_calls:
         return _describe_failed_calls(setting.failed_calls[0])
-    if crash.is_starting and crash.names(START_OBSTACLE) and (crash.is_plain or setting.may_lack_peers()):
+    if crash.is_starting and crash.is_plain and crash.may_name_obstacle:
+        return FAILED_START
+    if crash.is_starting and crash.names(START_OBSTACLE) and setting.may_lack_peers():
         return FAILED_START
     if crash.is_plain and not crash.has_served and setting.may_lack_peers():
         return FAILED_START
@@ -276,7 +296,9 @@ def _find_doubt(setting: _Setting, crash: CrashFacts) -> str | None:
         return "another program may have sent SIGKILL"
     if not crash.is_certain_bug and (setting.log.nodes.startup_failure or setting.is_compose_start):
         return "the cluster was not up yet"
-    if not crash.has_served and not crash.is_certain_bug and not crash.is_panic and crash.names(START_OBSTACLE):
+    if not crash.is_certain_bug and crash.is_at_shutdown:
+        return "the cluster was being shut down"
+    if not crash.is_certain_bug and crash.is_starting and crash.may_name_obstacle:
         return "the node was still starting"
     if crash.kind is CrashKind.ASSERTION and crash.names(CLOCK):
         return setting.describe_wrong_clock()
@@ -288,9 +310,7 @@ def _find_doubt(setting: _Setting, crash: CrashFacts) -> str | None:
 def _find_doubt_about_giving_up(setting: _Setting, crash: CrashFacts) -> str | None:
     if crash.fails_fast:
         return FAILS_FAST
-    if crash.is_at_shutdown:
-        return "the cluster was being shut down"
-    if not crash.has_served and (crash.is_plain or setting.may_lack_peers() or crash.names(START_OBSTACLE)):
+    if not crash.has_served and (crash.is_plain or setting.may_lack_peers()):
         return "the node was still starting"
     if setting.hung_disks and not crash.is_panic:
         return f"its disk hung ({setting.hung_disks[0].id})"

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
 from splitbrain.harness.analysis.crash_signatures import add_crash_details
 from splitbrain.harness.analysis.excuses import (
-    Answer,
+    Ruling,
     advise_on_unexplained_crash,
     replace_special_characters,
     suggest_pattern,
@@ -96,7 +96,7 @@ def _list_node_findings(exits: NodeExits, node: str, *, is_down: bool) -> Iterat
         each
         for each in exits
         if each.node == node
-        and each.judgment.answer is not Answer.EXPLAINED
+        and each.judgment.ruling is not Ruling.EXPLAINED
         and not (each.is_reported_as_logged or _has_ended_run(exits.log, each) or is_relayed(exits, each))
     ]
     restarted = exits.list_restarted(node)

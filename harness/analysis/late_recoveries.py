@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
-from splitbrain.harness.analysis.slowdowns import BUSY_SLOWDOWN, explain_delay, was_idle
+from splitbrain.harness.analysis.slowdowns import discount_machine, explain_delay, was_idle
 from splitbrain.harness.analysis.slumps import CHANCE, SUSPICIOUS_CHANCE, Share, Slump, SlumpDetector, is_slowness
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -22,7 +22,7 @@ from splitbrain.harness.util.units import SECOND
 
 # With this evidence, a fault has waited for nothing but its nodes' ports.
 PORT_EVIDENCE = frozenset({"listening", "pids_listening", "silent"})
-MIN_CALM_SHARE = 0.9
+MIN_FAIR_SHARE = 2 / 3
 
 
 class Delay(NamedTuple):
@@ -45,7 +45,7 @@ class FaultRecovery(NamedTuple):
     heal: FaultProgress
     end: FaultProgress
     calm_ns: int
-    was_fair: bool  # Neither other faults nor the machine have taken much of that time.
+    fair_share: float  # of that wait; other faults and the machine have taken the rest
 
     @property
     def awaits_ports(self) -> bool:
@@ -91,7 +91,7 @@ def has_recovered_late(log: RunLog, slumps: SlumpDetector) -> bool:
 
 
 def _add_excuse(log: RunLog, delay: Delay) -> Delay:
-    if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `was_fair` has judged the machine.
+    if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `fair_share` has judged the machine.
         return delay
     period = delay.start_ns, delay.start_ns + delay.length_ns
     excuse = explain_delay(log, *period, log.max_outage_ns)
@@ -107,15 +107,14 @@ def _iter_fault_recoveries(log: RunLog) -> Iterator[FaultRecovery]:
         is_late = end.phase == FaultPhase.HEAL_CONFIRMED and end.at - heal.at > log.max_outage_ns
         if is_late or end.phase == FaultPhase.HEAL_UNCONFIRMED:
             calm_ns, waited_ns = measure_calm_ns(log, heal.at, end.at, end.fault), end.at - heal.at
-            is_busy = explain_delay(log, heal.at, end.at, round(waited_ns / BUSY_SLOWDOWN)) is not None
-            was_fair = calm_ns >= MIN_CALM_SHARE * waited_ns and not is_busy
-            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, calm_ns, was_fair)
+            fair_share = discount_machine(log, heal.at, end.at, calm_ns) / max(1, waited_ns)
+            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, calm_ns, fair_share)
 
 
 def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
     for recovery in _iter_fault_recoveries(log):
         nodes = recovery.end.resolved.get("nodes", ())
-        has_given_up = recovery.end.phase == FaultPhase.HEAL_UNCONFIRMED and recovery.was_fair
+        has_given_up = recovery.end.phase == FaultPhase.HEAL_UNCONFIRMED and recovery.fair_share > MIN_FAIR_SHARE
         is_late = has_given_up or recovery.calm_ns > log.max_outage_ns
         if is_late and recovery.awaits_ports and find_corrupted_nodes(log, recovery.end.at).isdisjoint(nodes):
             node = nodes[0] if len(nodes) == 1 else ""

@@ -40,11 +40,13 @@ from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupt
 from splitbrain.harness.analysis.late_recoveries import list_late_recoveries, list_unconfirmed_recoveries
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
 from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
-from splitbrain.harness.analysis.slumps import Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.analysis.slumps import Service, Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.answers import has_read_succeeded, is_normal_rejection, list_proving_updates
@@ -63,6 +65,7 @@ MIN_FAILED_UPDATES = 10
 # The last request of a wait is sent a little before its end.
 MIN_WAITED_SHARE = 0.8
 MIN_LOCAL_SHARE = 0.9
+MIN_FAIR_HEAL_SHARE = 0.4
 NO_PROBE = (
     "after the final restart, reads did not return their earlier results in time",
     "the store may have waited for an update; add the workload register or append, which can send one",
@@ -246,14 +249,20 @@ def _doubt_external_cluster(log: RunLog) -> str | None:
 
 def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
     lasting = [] if down else [slump for slump in slumps.list_open_slumps() if _has_lasted(log, slump)]
-    if not lasting:
-        return
-    slump = _choose_cause(log, lasting)
+    for slump in _select_causes(log, lasting) if lasting else ():
+        yield from _check_slump(log, slump)
+
+
+def _check_slump(log: RunLog, slump: Slump) -> Iterator[Finding]:
     (operations, node), start_ns = slump.service, max(slump.replies[0].invoked_ns, log.last_heal_ns)
     replies = [reply for reply in slump.replies if reply.invoked_ns >= start_ns]
     share, end_ns = Share.of(replies), replies[-1].invoked_ns
     is_only_slower = is_slowness(replies)
-    if _is_set_aside(log, start_ns) or (is_only_slower and explain_timeouts(log, start_ns, end_ns)):
+    if _is_set_aside(log, start_ns):
+        return
+    if is_only_slower and (excuse := explain_timeouts(log, start_ns, end_ns)):
+        evidence = f"required as many as before, observed {share.answered} of {share.total}; {excuse}"
+        yield Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=f"{operations} in time", evidence=evidence)
         return
     error = Counter(reply.error for reply in replies if reply.error).most_common(1)[0][0]
     count = f"{share.answered} of {share.total} {operations}"
@@ -268,17 +277,28 @@ def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> 
     yield _judge(log, rule, lines, doubt, part=part, node=node)
 
 
-def _choose_cause(log: RunLog, slumps: Sequence[Slump]) -> Slump:
-    """A sick node drags down the kinds of operation, and the reverse. Where the failures happened tells which it is."""
+def _select_causes(log: RunLog, slumps: Sequence[Slump]) -> list[Slump]:
+    """A sick node drags down the kinds of operation, and the reverse. Where the failures happened tells which it is.
+
+    Of the kinds, it returns a read and an update, the plainest first. So the mark of a lesser failure hides no worse.
+    """
     of_kinds = [slump for slump in slumps if not slump.service.node]
     sick_nodes = {slump.service.node for slump in slumps} - {""}
     places = [reply.node for slump in of_kinds for reply in slump.replies if reply.error is not None]
     is_local = sum(node in sick_nodes for node in places) >= MIN_LOCAL_SHARE * len(places)
     has_healthy_node = not sick_nodes.issuperset(log.plan.topology.client_nodes)
-    causes = (
-        of_kinds if of_kinds and not (is_local and has_healthy_node) else [each for each in slumps if each.service.node]
-    )
-    return min(causes, key=lambda slump: slump.service)
+    if not of_kinds or (is_local and has_healthy_node):
+        return [min((each for each in slumps if each.service.node), key=lambda slump: slump.service)]
+    causes: dict[bool, Slump] = {}
+    for slump in sorted(of_kinds, key=lambda slump: (not _is_plain_update(slump.service), slump.service)):
+        workload, _, kind = slump.service.operations.partition(" ")
+        causes.setdefault(kind == "txn reads" or WORKLOADS[workload].is_read(kind, None), slump)
+    return list(causes.values())
+
+
+def _is_plain_update(service: Service) -> bool:
+    workload, _, kind = service.operations.partition(" ")
+    return kind == WORKLOADS[workload].update
 
 
 def _has_lasted(log: RunLog, slump: Slump) -> bool:
@@ -331,16 +351,22 @@ def _check_members(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
 def _check_heals(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
     if down or find_corrupted_nodes(log):  # Every node takes part in a change of members.
         return
-    for recovery in list_unconfirmed_recoveries(log):
-        if not recovery.awaits_ports and recovery.was_fair:
-            fault = recovery.fault
-            lines = [
-                f"the cluster did not recover from {fault.id} ({describe_fault_with_actual_target(log, fault)})",
-                *filter(None, [recovery.reason]),
-                f"Splitbrain waited {recovery.calm_ns / SECOND:.0f} s; {ADVICE_RECOVERY_TIMEOUT}",
-            ]
-            yield Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "recovery", fault.family, evidence="\n".join(lines))
-            return
+    failures = [
+        (each.fault, each.reason, f"Splitbrain waited {each.calm_ns / SECOND:.0f} s; {ADVICE_RECOVERY_TIMEOUT}")
+        for each in list_unconfirmed_recoveries(log)
+        if not each.awaits_ports and each.fair_share >= MIN_FAIR_HEAL_SHARE
+    ]
+    for step in log.faults.steps:
+        if step.phase == FaultPhase.HEAL_FAILED and _is_undone_by_store(log, fault := log.fault_by_id(step.fault)):
+            failures.append((fault, str(step.evidence.get("reason", "")), "the adapter or the store may be the reason"))
+    for fault, *details in failures[:1]:
+        headline = f"the cluster did not recover from {fault.id} ({describe_fault_with_actual_target(log, fault)})"
+        evidence = "\n".join(filter(None, [headline, *details]))
+        yield Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "recovery", fault.family, evidence=evidence)
+
+
+def _is_undone_by_store(log: RunLog, fault: Fault) -> bool:
+    return fault.family in log.plan.custom_faults or FAULT_TYPES[fault.family].changes_membership
 
 
 # --- What came back too late ---

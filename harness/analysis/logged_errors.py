@@ -18,9 +18,9 @@ from splitbrain.harness.analysis.excuses import (
     DECLARED,
     EXCUSE_GRACE_NS,
     EXCUSES_WITHOUT_FAULT,
-    Answer,
     CrashFacts,
     Judgment,
+    Ruling,
     advise_on_unexplained_crash,
     judge_crash,
     replace_special_characters,
@@ -59,7 +59,7 @@ class LoggedError(msgspec.Struct, frozen=True):
 
     @property
     def is_violation(self) -> bool:
-        return self.judgment.answer is Answer.VIOLATION
+        return self.judgment.ruling is Ruling.VIOLATION
 
 
 class LogCheck(NamedTuple):
@@ -189,7 +189,7 @@ def _scan_node_log(exits: NodeExits, logs: NodeLogs, node: str, spans: list[Outp
             counts[logged.judgment] += 1
             if counts[logged.judgment] <= MAX_REPORTS_PER_SPAN and not any(_is_part_of(each, logged) for each in exits):
                 yield logged
-            if counts[Judgment(Answer.VIOLATION)] == MAX_REPORTS_PER_SPAN:
+            if counts[Judgment(Ruling.VIOLATION)] == MAX_REPORTS_PER_SPAN:
                 break
 
 

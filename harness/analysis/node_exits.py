@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_exit, name_gist, name_site
-from splitbrain.harness.analysis.excuses import Answer, CrashFacts, Judgment, judge_crash
+from splitbrain.harness.analysis.excuses import CrashFacts, Judgment, Ruling, judge_crash
 from splitbrain.harness.analysis.released_signatures import add_released_exit_names, drop_rust_backtraces
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.event_kinds import EventKind
@@ -58,7 +58,7 @@ class JudgedExit(msgspec.Struct, frozen=True):
 
     @property
     def is_violation(self) -> bool:
-        return self.judgment.answer is Answer.VIOLATION
+        return self.judgment.ruling is Ruling.VIOLATION
 
     @property
     def ends_run(self) -> bool:
@@ -174,13 +174,13 @@ def _judge_exit(log: RunLog, recorded: RecordedExit) -> JudgedExit:
 
 def _judge_final_exit(log: RunLog, judged: JudgedExit) -> JudgedExit:
     """Nothing explains an exit that ends the run. In the simulator, only the node's own code can have caused it."""
-    is_explained = judged.judgment.answer is Answer.EXPLAINED
+    is_explained = judged.judgment.ruling is Ruling.EXPLAINED
     if not log.capabilities.host_can_kill_nodes:
         return replace(
-            judged, judgment=Judgment(Answer.VIOLATION), assertion=None if is_explained else judged.assertion
+            judged, judgment=Judgment(Ruling.VIOLATION), assertion=None if is_explained else judged.assertion
         )
     if is_explained:
-        return replace(judged, judgment=Judgment(Answer.UNEXPLAINED, "the cluster was not up yet"))
+        return replace(judged, judgment=Judgment(Ruling.UNEXPLAINED, "the cluster was not up yet"))
     return judged
 
 

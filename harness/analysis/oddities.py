@@ -10,6 +10,7 @@ from splitbrain.harness.analysis.slumps import Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS, is_write_fault
+from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
 from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.client_errors import list_most_frequent_errors
 from splitbrain.harness.record.run_log import RunLog
@@ -43,8 +44,9 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 def _describe_unjudged_slumps(slumps: SlumpDetector) -> Iterator[str]:
     for slump in slumps.list_open_slumps():
-        if slump.goes_on:
-            (operations, node), share = slump.service, Share.of(slump.replies)
+        (operations, node), share = slump.service, Share.of(slump.replies)
+        # After an early fault, the usual share rests on too few requests for any slump to be beyond chance.
+        if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
             yield (
                 f"not judged: {share.answered} of the last {share.total} requests were answered ({operations}"
                 f"{f' at {node}' if node else ''}), after {slump.usual.answered} of {slump.usual.total} before"
@@ -75,5 +77,5 @@ def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
         for node in step.resolved.get("nodes", ()):
             errors = [each["error"] for event in events for each in event.get("attempts", ()) if each["node"] == node]
             has_answered = any(event["type"] == "ok" and event.get("node") == node for event in events)
-            if not has_answered and len(errors) >= MIN_SILENT_REQUESTS and all("timeout" in each for each in errors):
+            if not has_answered and len(errors) >= MIN_SILENT_REQUESTS and all(map(TIMEOUT_ERROR.search, errors)):
                 yield f"{node} answered no request after a failed write, until {step.fault} killed it; it may have hung"

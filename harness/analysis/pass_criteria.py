@@ -402,8 +402,10 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
             advice = ADVICE_FEWER_FAULTS
         else:
             advice = _advise_on_load(log, kind, start_ns, log.times.faults_end_ns)
+        failed = _list_failures(log, kind, start_ns, planned_end_ns) if is_frequent and count < minimum else []
+        failure = _suspect_refusals(log, failed, count + len(failed)) and "under-faults"
         name = f"{_format_operation_kind(kind)} operations answered under faults"
-        yield _minimum_count_criterion(name, minimum, count, advice), is_frequent
+        yield _minimum_count_criterion(name, minimum, count, advice, failure), is_frequent
 
 
 def _find_start_of_faults(log: RunLog) -> int:

@@ -10,6 +10,7 @@ from splitbrain.harness.util.units import SECOND
 MAX_HARNESS_STALL_NS = 2 * SECOND
 STALL_REACH = 4  # A stall may delay a store by more than its own length, as when it causes an election.
 BUSY_SLOWDOWN = 1.5
+MIN_LOAD_RISE = 1.2
 
 
 def has_stalled(log: RunLog) -> bool:
@@ -32,6 +33,12 @@ def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> s
     return None
 
 
+def discount_machine(log: RunLog, start_ns: int, end_ns: int, length_ns: int) -> float:
+    """Returns what `length_ns` of that time were worth on an idle machine."""
+    stall_ns = STALL_REACH * log.machine.worst_stall_ns if has_stalled(log) else 0
+    return max(0, length_ns - stall_ns) / measure_slowdown(log, start_ns, end_ns)
+
+
 def was_idle(log: RunLog, node: str, start_ns: int, end_ns: int, allowed_ns: int) -> bool:
     """Returns whether a node that started at `start_ns` did too little work for the load to have made it that late."""
     own = [each for each in log.nodes.resource_samples if each.get("node") == node and "cpu_seconds" in each]
@@ -43,9 +50,10 @@ def was_idle(log: RunLog, node: str, start_ns: int, end_ns: int, allowed_ns: int
 
 
 def explain_timeouts(log: RunLog, start_ns: int, end_ns: int) -> str | None:
-    """Returns how the machine explains that some requests timed out in that time."""
-    slowdown = measure_slowdown(log, start_ns, end_ns)
-    return _describe_load(slowdown) if slowdown >= BUSY_SLOWDOWN else explain_delay(log, start_ns, end_ns, 0)
+    """Returns how the machine explains that requests timed out in that time, although they had not before."""
+    slowdown, earlier = measure_slowdown(log, start_ns, end_ns), measure_slowdown(log, 0, start_ns - 1)
+    is_busier = slowdown >= max(BUSY_SLOWDOWN, MIN_LOAD_RISE * earlier)
+    return _describe_load(slowdown) if is_busier else explain_delay(log, start_ns, end_ns, 0)
 
 
 def _describe_load(slowdown: float) -> str:

@@ -24,6 +24,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
 from splitbrain.harness.record.answers import ANSWER_FIELD, Answer, list_proving_updates
 from splitbrain.harness.record.calm_periods import CalmPeriod, list_calm_periods
 from splitbrain.harness.record.client_errors import CAS_REJECTIONS
@@ -59,7 +60,7 @@ class Reply(NamedTuple):
 
     @property
     def is_timeout(self) -> bool:
-        return self.error is not None and "timeout" in self.error.lower()
+        return bool(TIMEOUT_ERROR.search(self.error or ""))
 
 
 class Share(NamedTuple):

@@ -179,6 +179,7 @@ _OF_NODES = (
     AnomalyType("liveness/time-limit", "the run did not end within its time limit"),
     AnomalyType("liveness/responses", "the adapter could not read the store's responses"),
     AnomalyType("liveness/load", "most requests failed from the start"),
+    AnomalyType("liveness/under-faults", "the store served hardly anything under its faults"),
     AnomalyType("liveness/failover", "an absent leader was not replaced"),
     AnomalyType("liveness/growth", "the nodes used more and more memory or disk space"),
     *(

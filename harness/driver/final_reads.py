@@ -192,7 +192,7 @@ def _read_in_overtime(loop: LoopState, reads: list[Op], served: set[tuple[ReadId
     log = loop.log
     missing = list_missing_reads(loop, reads, served)
     silent_nodes = {read.node for read in missing} - {ANY_NODE}
-    exiting_nodes = find_exiting_nodes(log, loop.elapsed_ns()).intersection(loop.exits.list_crash_times())
+    exiting_nodes = find_exiting_nodes(log, loop.elapsed_ns()) & loop.exits.find_crash_looping_nodes(0)
     if silent_nodes and silent_nodes <= find_corrupted_nodes(log) | exiting_nodes:
         return False
     workloads = {read.op.workload for read in missing}

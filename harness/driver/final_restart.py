@@ -18,7 +18,7 @@ from splitbrain.harness.driver.final_reads import (
 )
 from splitbrain.harness.driver.loop_state import LoopState, ReadId
 from splitbrain.harness.driver.polling import wait_before_retry
-from splitbrain.harness.driver.probes import RestartProbes, can_probe
+from splitbrain.harness.driver.probes import RestartProbes, can_probe, require_update
 from splitbrain.harness.driver.recovery import heal_all_faults
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
@@ -92,6 +92,8 @@ def _restart_and_read(loop: LoopState, fault: Fault, reads: list[Op], final_resu
         run_final_reads(loop, due, set())
         examine_disagreements(loop)
     compare_replicas(loop)
+    if not (loop.log.final.unread_keys or loop.log.final.unresponsive_nodes or loop.unhealed_nodes):
+        require_update(loop, reads)
     await_members(loop)
 
 

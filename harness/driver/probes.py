@@ -4,18 +4,23 @@ After the final restart, a correct store may refuse reads, or lag, until it gets
 its own if the run has a register or a list. Otherwise it goes to a key that is being read, since some stores have only
 one set or counter. Those probes end at the first success, so that nodes can converge.
 
+Last of all, a key that has been read gets an update, to show that the restarted store is not read-only.
+
 A key that seems stuck is probed until an update succeeds. It is read first, since the probe may overwrite a loss.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.driver.final_reads import send_to_every_node
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, RECOVERY_PROBE_KEY, LoopState
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
+from splitbrain.harness.driver.overtime import wait_overtime
+from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
@@ -26,6 +31,7 @@ from splitbrain.workloads.workload import REGISTER_MODELS
 INTERVAL_NS = 3 * SECOND
 FIRST_UNUSED_VALUE = 10**9
 FIRST_KEY_PROBE_VALUE = FIRST_UNUSED_VALUE + 10**6
+FIRST_LAST_PROBE_VALUE = FIRST_UNUSED_VALUE + 2 * 10**6
 KEY_INTERVAL_NS = 250 * MILLISECOND
 
 
@@ -85,6 +91,35 @@ class KeyProbes:
         value = FIRST_KEY_PROBE_VALUE + self._count
         probes = (_build_key_probe(each.workload, each.key, value) for each in self._loop.slumps.list_stuck_keys())
         return [probe for probe in probes if probe]
+
+
+def require_update(loop: LoopState, reads: Sequence[Op]) -> None:
+    """Records the workload as stuck unless an update succeeds, of a kind and a key that the store has handled."""
+    log, start_ns, values = loop.log, loop.log.last_heal_ns, count(FIRST_LAST_PROBE_VALUE)
+    handled = {(workload, f) for _, workload, f, type_ in log.operations.completions if type_ == "ok"}
+    keys = [(op.workload, op.list_keys()[0]) for op in reads if (op.workload, WORKLOADS[op.workload].update) in handled]
+    target = next((each for each in keys if _build_key_probe(*each, 0)), None)
+
+    def has_succeeded() -> bool:
+        return any(at_ns > start_ns for at_ns in log.recovery.last_update_ns.values())
+
+    def send_until_done(deadline_ns: int) -> bool:
+        while target and not has_succeeded() and loop.can_wait_until(deadline_ns):
+            if loop.has_operations_in_flight():
+                await_and_handle_cluster_events(loop, deadline_ns)
+                continue
+            if (value := next(values)) > FIRST_LAST_PROBE_VALUE:
+                wait_before_retry(loop, deadline_ns, KEY_INTERVAL_NS)
+            probe, timeout_ms = _build_key_probe(*target, value), loop.plan.operation_timeout_ms
+            assert probe
+            invoke_operation(loop, Invocation(probe, ANY_IDLE_WORKER, timeout_ms, timeout_ms))
+        return has_succeeded()
+
+    if not target or send_until_done(loop.new_recovery_deadline()) or wait_overtime(loop, "updates", send_until_done):
+        return
+    log.recovery.waited_ns["updates"] = loop.elapsed_ns() - log.recovery.start_ns
+    if not loop.should_stop_load():
+        log.recovery.stuck_workloads = [target[0]]
 
 
 def _build_key_probe(name: str, key: str, value: int) -> Op | None:

@@ -26,12 +26,13 @@ NO_MEMORY_ERROR = re.compile(
     re.IGNORECASE,
 )
 
-NETWORK_ERROR = re.compile(
-    r"connection ?(refused|reset|aborted|closed)|broken ?pipe|timed? ?out|(host|network) ?(is )?unreachable"
-    r"|no route to host|not ?connected"
-    r"|addr(ess already )?in ?use|addrinuse|socket closed|unexpectedeof|deadline exceeded|\bdial tcp",
+CONNECTION_ERROR = re.compile(
+    r"connection ?(refused|reset|aborted|closed|timed out)|broken ?pipe|(host|network) ?(is )?unreachable"
+    r"|no route to host|not ?connected|addr(ess already )?in ?use|addrinuse|socket closed|\bdial tcp",
     re.IGNORECASE,
 )
+TIMEOUT_ERROR = re.compile(r"timed? ?out|deadline.?exceeded", re.IGNORECASE)
+NETWORK_ERROR = re.compile(f"{CONNECTION_ERROR.pattern}|{TIMEOUT_ERROR.pattern}|unexpectedeof", re.IGNORECASE)
 """Matches network errors, which injected faults cause all the time in correct stores."""
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.harness.cluster import Completion, OperationAttempt
+from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
 from splitbrain.harness.outcome import Outcome
 
 MAX_ERRORS_SHOWN = 5
@@ -31,7 +32,7 @@ class FailedOperation(msgspec.Struct, frozen=True):
 
     @property
     def timed_out(self) -> bool:
-        return any("timeout" in attempt.error.lower() for attempt in self.attempts)
+        return any(TIMEOUT_ERROR.search(attempt.error) for attempt in self.attempts)
 
     @property
     def adapter_error(self) -> str | None:

@@ -17,12 +17,15 @@ from splitbrain.harness.cluster import (
     FaultProgress,
     NodeEvent,
     OperationAttempt,
+    Trigger,
 )
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT
+from splitbrain.harness.faults.step import FINAL_RESTART_ID
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -166,9 +169,8 @@ def test_conflicts_are_answers_but_other_rejections_of_a_write_are_not(body, exp
     )
 
 
-@pytest.mark.parametrize("load, expected", [(0.5, "inconclusive liveness/operation/write"), (3.0, "pass")])
-def test_timeouts_accuse_nobody_and_a_busy_machine_explains_them(load, expected):
-    assert judge(fail_share(0.6, lambda node: error(node, "timeout")), load=load) == expected
+def test_timeouts_accuse_nobody():
+    assert judge(fail_share(0.6, lambda node: error(node, "timeout"))) == "inconclusive liveness/operation/write"
 
 
 def test_busy_machine_explains_no_errors():
@@ -290,6 +292,75 @@ def test_rare_unreadable_responses_are_a_caveat(share, count):
 
 def test_store_that_refuses_from_the_start_is_unexplained():
     assert judge(fail_share(1, kinds=("cas",), start=0)) == "inconclusive liveness/load"
+
+
+@pytest.mark.parametrize("text", ["timeout", "request timed out", "context deadline exceeded"])
+@pytest.mark.parametrize("earlier_load, failures", [(1.0, []), (3.0, ["operation"])])
+def test_machine_explains_timeouts_only_if_it_has_become_busier(text, earlier_load, failures):
+    log = record(Store(fail_share(0.7, lambda node: error(node, text))))
+    log.machine.loads = [(at * SECOND, earlier_load if at < HEAL_SECONDS else 3.0) for at in range(60)]
+    analysis = analyze_run(log)
+    assert (analysis.outcome, [each.rule for each in analysis.findings if each.is_failure]) == (
+        "inconclusive",
+        failures,
+    )
+
+
+def test_failing_reads_and_writes_are_not_named_after_a_lesser_kind():
+    expected = "violation liveness/operation/write liveness/operation/read"
+    assert judge(fail_share(0.6, kinds=("read", "write", "cas"))) == expected
+
+
+def test_harmless_exit_does_not_hide_a_refused_load():
+    misbehave = fail_share(1, kinds=("cas",), start=0)
+    assert judge(misbehave, (), exits=[("n2", 1)]) == "violation exit/FATAL harmless liveness/load"
+
+
+def test_node_that_hangs_after_a_late_exit_gets_the_overtime():
+    def misbehave(_request, node, seconds):
+        return None if node == "n1" else unreachable(node) if node == "n2" and seconds >= 5 else refusal(node)
+
+    assert judge(misbehave, (), exits=[("n2", 5)]) == "violation exit/FATAL harmless liveness/reads"
+
+
+@pytest.mark.parametrize("share, failures", [(1, ["under-faults"]), (0.3, [])])
+def test_store_that_serves_nothing_under_its_faults_is_not_idle(share, failures):
+    misbehave = fail_share(share, kinds=("read", "write", "cas"), start=2, end=9.9)
+    log = record(Store(misbehave), (kill(2, 10),), seconds=10)
+    log.faults.types = ("kill",)
+    assert list({each.rule for each in analyze_run(log).findings if each.is_failure}) == failures
+
+
+@pytest.mark.parametrize(
+    "phase, load, expected",
+    [
+        (FaultPhase.HEAL_UNCONFIRMED, 1.6, "inconclusive liveness/recovery/members"),
+        (FaultPhase.HEAL_UNCONFIRMED, 4.0, "inconclusive"),
+        (FaultPhase.HEAL_FAILED, 4.0, "infrastructure liveness/recovery/members"),
+    ],
+)
+def test_member_that_is_never_added_again(monkeypatch, phase, load, expected):
+    def heal(store, fault):
+        for seconds, each in ((0, FaultPhase.HEALED), (18, phase)):
+            step = FaultProgress(fault, each, store.now() + seconds * SECOND, {"nodes": ["n2"]})
+            store._schedule_report(seconds * SECOND, step)
+
+    monkeypatch.setattr(Store, "heal", heal)
+    removal = Fault("members-1", "members", "remove", ("n2",), {"order": NODES}, 3 * SECOND, 4 * SECOND)
+    assert judge(lambda *_: None, (removal,), load=load, seconds=25) == expected
+
+
+@pytest.mark.parametrize("is_read_only, expected", [(True, "violation liveness/updates"), (False, "pass")])
+def test_updates_must_work_after_the_final_restart(is_read_only, expected):
+    def misbehave(request, node, _seconds):
+        has_restarted = any(fault.id == FINAL_RESTART_ID for _, fault in store.injected)
+        return error(node) if is_read_only and has_restarted and request.f != "read" else None
+
+    store, trigger = Store(misbehave), Trigger(FINAL_READS_EVENT)
+    restart = Fault(FINAL_RESTART_ID, "kill", "kill", ("all",), {"order": NODES}, trigger, trigger)
+    analysis = analyze_run(record(store, (kill(3, 4), restart)))
+    names = [compute_finding_signature(each) for each in analysis.findings if each.is_failure]
+    assert " ".join([analysis.outcome, *names]) == expected
 
 
 def test_analysis_judges_liveness_anew():

@@ -10,6 +10,7 @@ import pytest
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze
+from splitbrain.harness.analysis.crashes import CrashCheck
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
@@ -35,6 +36,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 NODES = ("n1", "n2", "n3", "n4", "n5")
 PLAN = Plan()
 KINDS = tuple((name, f) for name in PLAN.workloads for f in WORKLOADS[name].kinds)
+NO_CRASHES = CrashCheck([], [], [], has_ended_run=False)
 
 
 def make_passing_log() -> RunLog:
@@ -73,7 +75,7 @@ def decide_outcome(
         for name, (verdict, explanation) in (verdicts or {}).items()
     }
     findings = analyze._collect_findings(
-        log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts, SlumpDetector(log), []
+        log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts, SlumpDetector(log), NO_CRASHES
     )
     return worst_outcome(finding.outcome for finding in findings), "\n".join(format_findings_as_lines(findings))
 
@@ -535,12 +537,12 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
         ending=Ending(completed=True),
     )
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
-    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking}, SlumpDetector(log), [])
+    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking}, SlumpDetector(log), NO_CRASHES)
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
     assert {finding.promise for finding in findings if finding.is_violation} == {"eventually consistent"}
-    assert format_findings_as_lines(analyze._collect_findings(log, RaftCheck(), [], {}, SlumpDetector(log), []))[
-        0
-    ].startswith("eventually consistent; ")
+    assert format_findings_as_lines(
+        analyze._collect_findings(log, RaftCheck(), [], {}, SlumpDetector(log), NO_CRASHES)
+    )[0].startswith("eventually consistent; ")
 
 
 def test_any_success_counts_during_partitions_if_the_workload_never_reads() -> None:

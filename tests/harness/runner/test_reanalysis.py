@@ -10,7 +10,7 @@ import typer
 from splitbrain.harness import run_dir
 from splitbrain.harness.analysis import node_exits
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excuses import Answer, Judgment
+from splitbrain.harness.analysis.excuses import Judgment, Ruling
 from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history, read_stored_run
 from splitbrain.harness.commands.report import regenerate_run_report
 from splitbrain.harness.config.plan import Plan
@@ -48,7 +48,7 @@ def test_moved_run_gives_the_findings_that_it_gave_live(tmp_path):
 def test_changed_rule_shows_as_a_difference_and_the_stored_verdict_stays(tmp_path, monkeypatch, capsys):
     folder = corpus.unpack("valkey-disk", tmp_path)
     files = read_files(folder)
-    monkeypatch.setattr(node_exits, "judge_crash", lambda *_: Judgment(Answer.VIOLATION))
+    monkeypatch.setattr(node_exits, "judge_crash", lambda *_: Judgment(Ruling.VIOLATION))
     with pytest.raises(typer.Exit) as end:
         regenerate_run_report(str(folder), json=True, reanalyze=True)
     result = json.loads(capsys.readouterr().out)
