@@ -24,12 +24,12 @@ MACHINE_FOLDER = re.compile(
 )
 
 
-def list_names():
-    return sorted(path.name.removesuffix(SUFFIX) for path in CORPUS.glob(f"*{SUFFIX}"))
+def list_names(corpus=CORPUS):
+    return sorted(path.name.removesuffix(SUFFIX) for path in corpus.glob(f"*{SUFFIX}"))
 
 
-def unpack(name, parent):
-    with tarfile.open(CORPUS / f"{name}{SUFFIX}") as archive:
+def unpack(name, parent, corpus=CORPUS):
+    with tarfile.open(corpus / f"{name}{SUFFIX}") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         archive.extractall(parent / name)  # noqa: S202 - our own archive
     return parent / name
@@ -54,8 +54,8 @@ def _blank_name(name):
     return name[0] if is_standard else b"x" * len(name[0])
 
 
-def add(name, folder):
-    with tarfile.open(CORPUS / f"{name}{SUFFIX}", "w:xz") as archive:
+def pack(name, folder, corpus=CORPUS):
+    with tarfile.open(corpus / f"{name}{SUFFIX}", "w:xz") as archive:
         for path in sorted(path for pattern in KEPT_FILES for path in folder.glob(pattern)):
             content = anonymize(read_plain(path))
             if path.suffix == ".gz":
@@ -63,6 +63,10 @@ def add(name, folder):
             member = tarfile.TarInfo(str(path.relative_to(folder)))
             member.size = len(content)
             archive.addfile(member, io.BytesIO(content))
+
+
+def add(name, folder):
+    pack(name, folder)
     with tempfile.TemporaryDirectory() as parent:
         result = reanalyze_run(unpack(name, Path(parent)))
         if (differences := result.list_differences()) or result.current.findings != result.stored.findings:

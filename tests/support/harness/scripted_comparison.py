@@ -34,6 +34,10 @@ def compare_scripted(script: Script, spec: ComparisonSpec = DEFAULT_SPEC, noise:
     def run(plan: Plan) -> RunResult:
         return make_result_with_findings(plan, *(make_finding(signature) for signature in script(plan)))
 
+    return compare_results(run, spec, noise)
+
+
+def compare_results(run: Callable[[Plan], RunResult], spec: ComparisonSpec, noise: Random | None = None) -> Comparison:
     def measure(result: RunResult, _plan: Plan) -> RunMetrics:
         return RunMetrics(result, {key: noise.lognormvariate(0, TIMING_NOISE) if noise else 1 for key in METRIC_KEYS})
 
