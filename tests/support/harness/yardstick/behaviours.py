@@ -76,6 +76,7 @@ GROUPS = {
     ),
     "failed writes": (
         broken("assertion-after-error", "disk:no-space-one", "exit/*entry->index*", outcome=UNEXPLAINED),
+        broken("assertion-after-logged-error", "disk:no-space-one", "exit/*entry->index*", outcome=UNEXPLAINED),
         broken("segfault-after-error", "disk:no-space-one", "exit/signal 11*"),
         Case("assertion-names-error", "disk:no-space-one"),
         Case("exit-after-error", "disk:no-space-one"),

@@ -100,8 +100,11 @@ class Node(Raft):
 
     def on_write_error(self, error):
         if shows("assertion-names-error"):
-            log(f"ERROR write to the log: {error.strerror}")
+            log(f"FATAL write to the log: {error.strerror}")
             fail_assertion("written == size")
+        if shows("assertion-after-logged-error"):
+            log(f"ERROR write to the log: {error.strerror}")
+            fail_assertion("entry->index == last + 1")
         if shows("assertion-after-error"):
             fail_assertion("entry->index == last + 1")
         if shows("segfault-after-error"):
