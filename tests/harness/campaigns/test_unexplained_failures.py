@@ -2,7 +2,6 @@
 
 import re
 from pathlib import Path
-from random import Random
 
 import pytest
 from msgspec.structs import replace
@@ -23,13 +22,11 @@ from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting, collect_signatures
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner.classification import decide_unmarked_outcome
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness import fake_campaign as fake
 from tests.support.harness import scripted_comparison
 from tests.support.harness.comparison_samples import compare_measured_runs, make_measured_run, pair_up_runs
-from tests.support.sampling import seeds
 
 STALE, UNDECIDED = fake.STALE_FOLLOWER_READ, fake.INCONCLUSIVE_CHECK
 HUNG = Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "start", evidence="n2 did not come back")
@@ -233,35 +230,6 @@ def test_comparison_of_a_campaign_goes_by_the_marks(new, outcome):
     pairs = pair_up_runs(make_runs([HUNG]), make_runs([HUNG]))
     pairs = replace(pairs, find_new_failures=lambda _: list(map(identify, new)))
     assert decide_build_comparison_verdict(pairs, Path("/nowhere"), {}).outcome == outcome
-
-
-@pytest.mark.parametrize("seed", seeds(60))
-def test_commands_agree_on_an_unmarked_failure_among_any_other_runs(tmp_path, monkeypatch, seed):
-    rng = Random(seed)
-    added, *others = rng.sample([HUNG, NO_START, STALE, replace(HUNG, rule="slow"), replace(STALE, rule="bank")], 3)
-    usual = [rng.sample([*others, IDLE, UNDECIDED], rng.choice([0, 0, 0, 1, 2])) for _ in range(12)]
-    broken = [[*usual[0], added], *usual[1:]]
-    marks = "".join(f'[[failure]]\nsignature = "{identify(each).signature}"\nformat = 3\n' for each in others)
-    (tmp_path / "known.toml").write_text(marks)
-    signature = identify(added).signature
-
-    results = [run.record for run in make_runs(*broken)]
-    assert decide_unmarked_outcome(results) != "pass"
-    assert (signature, added.is_unexplained) in [
-        (each.signature, each.is_unexplained) for each in summarize_groups(results)
-    ]
-
-    report = run_night(tmp_path, *broken, runs=12, tolerate=100)
-    assert report.outcome != "pass"
-    assert [each for each in list_groups(report) if each[0] != "known"] == [("new", signature, added.is_unexplained)]
-
-    monkeypatch.setattr(scripted_comparison, "make_finding", lambda finding: finding)
-    spec = ComparisonSpec(Plan(), "A", "B", range(12), stop_early=False, known=report.known)
-    comparison = scripted_comparison.compare_scripted(lambda plan: (usual, broken)[plan.build == "B"][plan.seed], spec)
-    assert comparison.outcome != "pass"
-    assert [(each.signature, each.is_unexplained) for each in comparison.failures if each.a != each.b] == [
-        (signature, added.is_unexplained)
-    ]
 
 
 @pytest.mark.parametrize("finding, outcome", [(HUNG, "pass"), (PROVEN_HUNG, "violation")])

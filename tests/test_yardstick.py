@@ -1,0 +1,157 @@
+"""Tests that no broken store of the yardstick gets a green night, and that no correct one is blamed."""
+
+import re
+from functools import cache
+from pathlib import Path
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
+from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.commands.run_groups import summarize_groups
+from splitbrain.harness.commands.run_output import exit_status_for_runs
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
+from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.runner.classification import list_sightings
+from tests.support.harness import corpus
+from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
+from tests.support.harness.scripted_comparison import compare_results
+from tests.support.harness.yardstick.behaviours import CASES
+from tests.support.harness.yardstick.runs import RECORDINGS, find_mistake, judge_run, run_case
+from tests.support.sampling import seeds
+
+pytestmark = pytest.mark.integration
+
+BROKEN = [name for name, case in CASES.items() if case.signatures]
+CORRECT = [name for name in CASES if name not in BROKEN]
+# The gate adds only the first of these to a mix. Unexplained failures lead, since they are the easiest to overlook.
+ADDED = sorted(Random(1).sample(BROKEN, len(BROKEN)), key=lambda name: CASES[name].outcome == "violation")
+
+
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory):
+    """Returns a function that gives the result of a case's recorded run."""
+    parent = tmp_path_factory.mktemp("yardstick")
+    return cache(lambda name: judge_run(corpus.unpack(name, parent, RECORDINGS)))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_recorded_run_gets_the_expected_verdict(recorded, name):
+    if mistake := find_mistake(CASES[name], recorded(name)):
+        pytest.fail(mistake, pytrace=False)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.docker if case.cluster == "docker" else ()) for name, case in CASES.items()],
+)
+def test_real_run_gets_the_expected_verdict(tmp_path, name):
+    result = judge_run(run_case(CASES[name], tmp_path))
+    if mistake := find_mistake(CASES[name], result):
+        if re.search("this machine (was busy|stalled)", mistake):  # The rules then rightly accuse no store.
+            pytest.skip(mistake)
+        pytest.fail(f"{result.run}: {mistake}", pytrace=False)
+
+
+def test_recordings_are_small_and_have_no_paths_of_a_machine(recorded):
+    assert corpus.list_names(RECORDINGS) == sorted(CASES)
+    assert sum(path.stat().st_size for path in RECORDINGS.iterdir()) < 1_500_000
+    files = [path for name in CASES for path in Path(recorded(name).run).rglob("*.*")]
+    assert [path for path in files if corpus.MACHINE_FOLDER.search(corpus.read_plain(path))] == []
+
+
+def draw_mix(rng, broken):
+    """Returns the names of a night's runs. Some of its failures come more than once."""
+    failing = rng.sample(broken, rng.randint(0, 4))
+    names = [*failing, *rng.choices(failing, k=len(failing) // 2), *rng.choices(CORRECT, k=rng.randint(2, 6))]
+    return rng.sample(names, len(names))
+
+
+def run_night(folder, results):
+    """Every allowance applies: the seeds are fresh, and any number of runs is tolerated."""
+    remaining = iter(results)
+
+    def run(plan, *arguments):
+        result = next(remaining)
+        fake = FakeRunner(lambda _: result.findings)(plan, *arguments)
+        observation = replace(result.observation, run=Path(fake.run).name)
+        return replace(result, run=fake.run, seed=fake.seed, build=fake.build, observation=observation)
+
+    campaign = Campaign("nightly", (Matrix(seeds=f"fresh {len(results)}"),), tolerate=100)
+    return run_fake_campaign(folder / "results", run, campaign, file_folder=folder)
+
+
+def mark(folder, groups):
+    if groups:
+        ids = ",".join(group.id for group in groups)
+        list_or_mark_campaign_failures("nightly", known_=ids, results=str(folder / "results"))
+
+
+def compare(results_a, results_b, known):
+    def run(plan):
+        return replace((results_a if plan.build == "A" else results_b)[plan.seed], seed=plan.seed, build=plan.build)
+
+    return compare_results(run, ComparisonSpec(Plan(), "A", "B", range(len(results_b)), stop_early=False, known=known))
+
+
+def name_failures(groups):
+    return {(group.signature, group.is_unexplained) for group in groups}
+
+
+def name_unmarked_failures(night):
+    return name_failures(group for group in summarize_failure_groups(night) if group.status != "known")
+
+
+def has_form_of(result, signature):
+    """A crash may be signed with or without its site."""
+    return any(own.startswith(signature) or signature.startswith(own) for own in select_failures(result.findings))
+
+
+@pytest.mark.parametrize("seed", seeds(4 * len(ADDED)))
+def test_commands_agree_on_a_failure_that_no_mark_covers(recorded, tmp_path, seed):
+    rng, added = Random(seed), recorded(ADDED[seed % len(ADDED)])
+    failures = select_failures(added.findings)
+    signature = rng.choice(sorted(failures))  # The mix may have its other failures.
+    others = [name for name in BROKEN if not has_form_of(recorded(name), signature)]
+    usual = [recorded(name) for name in draw_mix(rng, others)]
+    position = rng.randint(0, len(usual))
+    before, after = ([*usual[:position], run, *usual[position:]] for run in (recorded(rng.choice(CORRECT)), added))
+    failure = signature, failures[signature].is_unexplained
+    possible = name_failures(sighting.failure for sighting in list_sightings(added))  # with their symptoms
+
+    assert exit_status_for_runs(after) != 0
+    assert failure in name_failures(summarize_groups(after)) - name_failures(summarize_groups(before))
+
+    first_night = run_night(tmp_path, before)
+    marked = [group for group in summarize_failure_groups(first_night) if rng.random() < 0.8]
+    mark(tmp_path, marked)
+    night = run_night(tmp_path, after)
+    assert EXIT_STATUS[night.outcome] != 0
+    left_unmarked = name_unmarked_failures(first_night) - name_failures(marked)
+    assert {failure} <= name_unmarked_failures(night) - left_unmarked <= possible
+
+    comparison = compare(before, after, night.known)
+    assert EXIT_STATUS[comparison.outcome] != 0
+    assert {failure} <= name_failures(count for count in comparison.failures if count.a != count.b) <= possible
+
+
+@pytest.mark.parametrize("seed", seeds(40))
+def test_night_with_only_marked_failures_is_green(recorded, tmp_path, seed):
+    rng = Random(seed)
+    results = [recorded(name) for name in draw_mix(rng, BROKEN)]
+    mark(tmp_path, run_night(tmp_path, results).groups)
+    night = run_night(tmp_path, rng.sample(results, len(results)))
+    assert (night.outcome, name_unmarked_failures(night)) == ("pass", set())
+    assert compare(results, results, night.known).outcome == "pass"
+
+
+def test_mark_of_a_harmless_exit_does_not_cover_a_later_outage(recorded, tmp_path):
+    mark(tmp_path, run_night(tmp_path, [recorded("harmless-exit.none.local")]).groups)
+    night = run_night(tmp_path, [recorded("exit-then-outage.none.local")])
+    assert (night.outcome, name_unmarked_failures(night)) == ("violation", {("liveness/reads", False)})
