@@ -49,7 +49,7 @@ SERVER_COMMAND = re.compile(r"\./splitbrain (node|play|serve|worker) ?(?!.*--hel
 SERVER_READY = re.compile(r"Ctrl-C|Scheduler at|Registered to")
 FOLLOW_UP_COMMAND = re.compile(r"latest-violation|splitbrain (triage|replay)|/pytest ")
 COMPOSE_COMMAND = re.compile(r"system notes|notes\.py")
-TEST_COMMAND = re.compile(r"\./splitbrain selftest|-m tests\.guests")
+TEST_COMMAND = re.compile(r"\./splitbrain selftest|-m tests\.guests|\.yardstick\.runs")
 
 
 class Status(Enum):
