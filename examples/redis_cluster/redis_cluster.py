@@ -63,6 +63,7 @@ class RedisCluster(System):
     settings = {"move_keys": True}  # With false, resharding leaves the keys behind, which loses them.
     custom_faults = {"reshard": Reshard}
     faults = "reshard"
+    expected_crashes = ["Replica was unable to write command to disk"]  # see `replica-ignore-disk-write-errors`
 
     def command(self, node, nodes):
         return [

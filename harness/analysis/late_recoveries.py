@@ -11,7 +11,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
-from splitbrain.harness.analysis.slowdowns import discount_machine, explain_delay, was_idle
+from splitbrain.harness.analysis.slowdowns import discount_machine, explain_delay, has_stalled, measure_idle_ns
 from splitbrain.harness.analysis.slumps import CHANCE, SUSPICIOUS_CHANCE, Share, Slump, SlumpDetector, is_slowness
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -30,7 +30,7 @@ class Delay(NamedTuple):
     start_ns: int
     length_ns: int
     node: str = ""
-    is_start: bool = False  # It is the time until the node opened its port.
+    starting_nodes: tuple[str, ...] = ()  # if it is the time until these had opened their ports
     excuse: str | None = None  # how the machine explains it
     doubt: str | None = None  # how it may have contributed
 
@@ -95,8 +95,9 @@ def _add_excuse(log: RunLog, delay: Delay) -> Delay:
         return delay
     period = delay.start_ns, delay.start_ns + delay.length_ns
     excuse = explain_delay(log, *period, log.max_outage_ns)
-    if excuse and delay.is_start and was_idle(log, delay.node, *period, log.max_outage_ns):
-        return delay._replace(doubt=f"{excuse}, although {delay.node} was mostly idle")
+    idle_ns = min((measure_idle_ns(log, node, *period) for node in delay.starting_nodes), default=0)
+    if excuse and idle_ns > log.max_outage_ns and not has_stalled(log):
+        return delay._replace(doubt=f"{excuse}, although the store was idle for {idle_ns / SECOND:.0f} s of that time")
     return delay._replace(excuse=excuse)
 
 
@@ -119,7 +120,7 @@ def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
         if is_late and recovery.awaits_ports and find_corrupted_nodes(log, recovery.end.at).isdisjoint(nodes):
             node = nodes[0] if len(nodes) == 1 else ""
             subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
-            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node, is_start=True)
+            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node, tuple(nodes))
 
 
 def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:

@@ -40,7 +40,7 @@ from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupt
 from splitbrain.harness.analysis.late_recoveries import list_late_recoveries, list_unconfirmed_recoveries
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
 from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
-from splitbrain.harness.analysis.slumps import Service, Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.analysis.slumps import KeyStreak, Service, Share, Slump, SlumpDetector, is_slowness
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
@@ -249,7 +249,11 @@ def _doubt_external_cluster(log: RunLog) -> str | None:
 
 def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
     lasting = [] if down else [slump for slump in slumps.list_open_slumps() if _has_lasted(log, slump)]
-    for slump in _select_causes(log, lasting) if lasting else ():
+    of_keys = {at_ns for key in slumps.list_stuck_keys() if _is_proven(log, key) for at_ns, _ in key.failures}
+    failed = [reply.invoked_ns for slump in lasting for reply in slump.replies if reply.error is not None]
+    if sum(at_ns in of_keys for at_ns in failed) >= MIN_LOCAL_SHARE * len(failed):
+        return  # There is no slump, or it comes from stuck keys.
+    for slump in _select_causes(log, lasting):
         yield from _check_slump(log, slump)
 
 
@@ -316,14 +320,16 @@ def _doubt_failures(log: RunLog, start_ns: int, end_ns: int) -> str | None:
     return _doubt_external_cluster(log)
 
 
+def _is_proven(log: RunLog, streak: KeyStreak) -> bool:
+    times_ns = [at_ns for at_ns, _ in streak.failures if at_ns >= log.last_heal_ns]
+    has_lasted = len(times_ns) >= MIN_FAILED_UPDATES and times_ns[-1] - times_ns[0] > log.max_outage_ns
+    return has_lasted and not find_corrupted_nodes(log) and not _is_set_aside(log, times_ns[0])
+
+
 def _check_stuck_keys(log: RunLog, slumps: SlumpDetector) -> Iterator[Finding]:
-    for streak in [] if find_corrupted_nodes(log) else slumps.list_stuck_keys():
+    for streak in (each for each in slumps.list_stuck_keys() if _is_proven(log, each)):
         failures = [(at_ns, error) for at_ns, error in streak.failures if at_ns >= log.last_heal_ns]
-        if len(failures) < MIN_FAILED_UPDATES or failures[-1][0] - failures[0][0] <= log.max_outage_ns:
-            continue
         start_ns, end_ns = failures[0][0], failures[-1][0]
-        if _is_set_aside(log, start_ns):
-            continue
         lines = [
             f"{_describe_end(log)}, key {streak.key} of {streak.workload} could not be updated",
             f"its last {len(streak.failures)} updates failed, while {streak.others.answered} of other keys succeeded",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from statistics import fmean
 
 from splitbrain.harness.record.run_log import RunLog
@@ -11,6 +12,7 @@ MAX_HARNESS_STALL_NS = 2 * SECOND
 STALL_REACH = 4  # A stall may delay a store by more than its own length, as when it causes an election.
 BUSY_SLOWDOWN = 1.5
 MIN_LOAD_RISE = 1.2
+MAX_IDLE_SHARE = 0.1
 
 
 def has_stalled(log: RunLog) -> bool:
@@ -39,14 +41,13 @@ def discount_machine(log: RunLog, start_ns: int, end_ns: int, length_ns: int) ->
     return max(0, length_ns - stall_ns) / measure_slowdown(log, start_ns, end_ns)
 
 
-def was_idle(log: RunLog, node: str, start_ns: int, end_ns: int, allowed_ns: int) -> bool:
-    """Returns whether a node that started at `start_ns` did too little work for the load to have made it that late."""
-    own = [each for each in log.nodes.resource_samples if each.get("node") == node and "cpu_seconds" in each]
-    cpu_seconds = [each["cpu_seconds"] for each in own if start_ns <= each["t"] <= end_ns]
-    if not cpu_seconds or has_stalled(log):
-        return False
-    lost_ns = max(cpu_seconds) * SECOND * (measure_slowdown(log, start_ns, end_ns) - 1)
-    return end_ns - start_ns > allowed_ns + STALL_REACH * lost_ns
+def measure_idle_ns(log: RunLog, node: str, start_ns: int, end_ns: int) -> int:
+    """Returns for how long a node used hardly any of the processor time that it could have had."""
+    own = (each for each in log.nodes.resource_samples if each.get("node") == node and "cpu_seconds" in each)
+    samples = [(each["t"], each["cpu_seconds"] * SECOND) for each in own if start_ns <= each["t"] <= end_ns]
+    max_share = MAX_IDLE_SHARE / measure_slowdown(log, start_ns, end_ns)
+    steps = ((later[0] - earlier[0], later[1] - earlier[1]) for earlier, later in pairwise(samples))
+    return sum(length_ns for length_ns, used_ns in steps if 0 <= used_ns < max_share * length_ns)
 
 
 def explain_timeouts(log: RunLog, start_ns: int, end_ns: int) -> str | None:

@@ -52,6 +52,8 @@ class RedisSentinel(System):
     packages: Sequence[str] = ("redis-server", "redis-sentinel")
     time_scale = 2.5  # Faults last 2.5 times as long as usual, because a failover takes three seconds.
     server_settings: Sequence[str] = ("appendonly yes",)
+    # The default of `replica-ignore-disk-write-errors` asks for this panic.
+    expected_crashes: Sequence[str] = ("Replica was unable to write command to disk",)
     maintenance: Sequence[str] = ("rewrite_log", "save_snapshot")
     _external_maintenance = ()  # Both fork the server, and write all of its data.
 

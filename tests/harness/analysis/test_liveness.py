@@ -228,10 +228,10 @@ def test_late_restart_counts_although_the_others_serve(port_seconds, settings, e
     assert judge(misbehave, port_seconds=port_seconds, **settings) == expected
 
 
-@pytest.mark.parametrize("cpu_seconds, failures", [(1.0, []), (0.05, ["slow"])])
-def test_busy_machine_explains_a_late_restart_only_if_the_node_was_working(cpu_seconds, failures):
+@pytest.mark.parametrize("cpu_share, failures", [(0.2, []), (0.01, ["slow"])])
+def test_busy_machine_explains_a_late_restart_only_if_the_node_was_working(cpu_share, failures):
     log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5), load=4.0)
-    log.nodes.resource_samples = [{"t": (HEAL_SECONDS + 4) * SECOND, "node": "n2", "cpu_seconds": cpu_seconds}]
+    log.nodes.resource_samples = [{"t": at * SECOND, "node": "n2", "cpu_seconds": at * cpu_share} for at in range(20)]
     analysis = analyze_run(log)
     assert (analysis.outcome, [each.rule for each in analysis.findings if each.is_failure]) == (
         "inconclusive",
