@@ -19,7 +19,8 @@ from splitbrain.harness.adapter_check.conformance import ClusterOpener, save_log
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.adapters.protocol_clients.base import IGNORED_CONDITION
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.cluster import ClusterError, StartupError
+from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.text import join_with_and
@@ -115,7 +116,19 @@ def _run_probes(
                 node_ids=topology.node_ids, adapter=adapter, folder=folder, workers=1, say=print_message
             )
             with closing(cluster):
-                node = topology.client_nodes[0]
-                return dict(cluster.client_processes.call_adapter(node, "probe_server", seconds=PROBE_TIMEOUT_SECONDS))
+                return _call_probes(cluster)
+        except StartupError as error:
+            error.args = (f"{error}; see {save_logs(folder, adapter)}",)
+            raise
         except (ClusterError, AdapterError) as error:
             raise ClusterError(f"{error}; see {save_logs(folder, adapter)}") from error
+
+
+def _call_probes(cluster: RealCluster) -> dict[str, str]:
+    node = cluster.topology.client_nodes[0]
+    try:
+        return dict(cluster.client_processes.call_adapter(node, "probe_server", seconds=PROBE_TIMEOUT_SECONDS))
+    except AdapterError as error:
+        failure = StartupError(str(error))
+        failure.exits = cluster.exit_events
+        raise failure from error

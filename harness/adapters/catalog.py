@@ -44,7 +44,7 @@ from splitbrain.harness.adapters.preparation.image import (
 )
 from splitbrain.harness.adapters.preparation.sbin_path import add_sbin_to_path
 from splitbrain.harness.adapters.store_specific_checks import StoreSpecificChecks
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.topology import Topology
@@ -172,6 +172,8 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
     """The containers of the adapter's Compose file, if it names one."""
     public_settings: dict[str, Any] = {}
     """The values of the declared settings, with references in place of secrets."""
+    failed_probe: StartupError | None = None
+    """Why the server could not be probed. That is the failure of the run, since the store may be the reason."""
 
     @property
     def metadata(self) -> dict[str, Any]:

@@ -169,7 +169,7 @@ def advise_on_unexplained_crash(judgment: Judgment, pattern: str) -> list[str]:
     return [
         f"a correct store may crash like this, since {judgment.reason}; but its message does not name that cause",
         f"if the store does so by design, add {pattern!r} to `expected_crashes` in the adapter",
-        "otherwise fix it, or mark it as known with `triage`",
+        "otherwise fix it; in a campaign, `triage` can mark it as known",
     ]
 
 

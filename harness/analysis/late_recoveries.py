@@ -6,6 +6,7 @@ of final reads, and the time until a restarted node opened its port. Each gives 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 from typing import NamedTuple
@@ -18,7 +19,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.record.calm_periods import measure_calm_ns
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import RunLog
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 # With this evidence, a fault has waited for nothing but its nodes' ports.
 PORT_EVIDENCE = frozenset({"listening", "pids_listening", "silent"})
@@ -31,6 +32,7 @@ class Delay(NamedTuple):
     length_ns: int
     node: str = ""
     starting_nodes: tuple[str, ...] = ()  # if it is the time until these had opened their ports
+    details: tuple[str, ...] = ()
     excuse: str | None = None  # how the machine explains it
     doubt: str | None = None  # how it may have contributed
 
@@ -140,4 +142,8 @@ def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
         share, chance = (Share.of(late), CHANCE) if outage.answered else (outage, SUSPICIOUS_CHANCE)
         if share.fraction < slump.usual.fraction / 2 and share.is_below(slump.usual, chance):
             subject = f"{operations} failed at {node}" if node else f"{operations} operations failed"
-            yield Delay(subject, start_ns, late[-1].invoked_ns - start_ns, node)
+            error = Counter(reply.error for reply in late if reply.error).most_common(1)[0][0]
+            details = [f"the most frequent error: {error}"]
+            if replies[-1].error and period.end_ns < NEVER_NS:
+                details.append("it had not ended when the next fault began, so that may be what ended it")
+            yield Delay(subject, start_ns, late[-1].invoked_ns - start_ns, node, details=tuple(details))

@@ -32,6 +32,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -102,7 +103,7 @@ def check_liveness(log: RunLog, slumps: SlumpDetector, exited_nodes: Collection[
     return []
 
 
-def _judge(log: RunLog, rule: str, lines: Sequence[str], doubt: str | None = None, **fields: str) -> Finding:
+def _judge(log: RunLog, rule: str, lines: Sequence[str], doubt: str | None = None, **fields: Any) -> Finding:
     doubt = doubt or _find_general_doubt(log)
     outcome = Outcome.INCONCLUSIVE if doubt else Outcome.VIOLATION
     evidence = "\n".join([*lines, f"this is no violation, since {doubt}"] if doubt else lines)
@@ -135,6 +136,11 @@ def _describe_end(log: RunLog) -> str:
 def _describe_wait(log: RunLog, operations: str) -> str:
     wait = f"Splitbrain waited {log.recovery.waited_ns.get(operations, 0) / SECOND:.0f} s"
     return f"{wait}; {ADVICE_RECOVERY_TIMEOUT}" if log.capabilities.runs_adapter_code else wait
+
+
+def _describe_duration(log: RunLog, start_ns: int, end_ns: int) -> str:
+    period = f"from {start_ns / SECOND:.1f} s to {end_ns / SECOND:.1f} s"
+    return f"that went on {period}, with {log.max_outage_ns / SECOND:.3g} s allowed; {ADVICE_RECOVERY_TIMEOUT}"
 
 
 def _make_adapter_finding(operations: str, error: str, *, has_worked: bool) -> Finding:
@@ -274,11 +280,11 @@ def _check_slump(log: RunLog, slump: Slump) -> Iterator[Finding]:
         f"{_describe_end(log)}, {f'{node} answered {count}' if node else f'{count} operations were answered'}",
         f"before, {slump.usual.answered} of {slump.usual.total} were{', and all nodes served at once' if node else ''}",
         f"the most frequent error: {error}",
-        f"that went on from {start_ns / SECOND:.1f} s to {end_ns / SECOND:.1f} s; {ADVICE_RECOVERY_TIMEOUT}",
+        _describe_duration(log, start_ns, end_ns),
     ]
     doubt = "the store may only have become slower" if is_only_slower else _doubt_failures(log, start_ns, end_ns)
     rule, part = ("node", operations) if node else ("operation", operations.partition(" ")[2])
-    yield _judge(log, rule, lines, doubt, part=part, node=node)
+    yield _judge(log, rule, lines, doubt, part=part, node=node, window_ns=(max(0, slump.last_answer_ns), end_ns))
 
 
 def _select_causes(log: RunLog, slumps: Sequence[Slump]) -> list[Slump]:
@@ -334,10 +340,10 @@ def _check_stuck_keys(log: RunLog, slumps: SlumpDetector) -> Iterator[Finding]:
             f"{_describe_end(log)}, key {streak.key} of {streak.workload} could not be updated",
             f"its last {len(streak.failures)} updates failed, while {streak.others.answered} of other keys succeeded",
             f"the most frequent error: {Counter(error for _, error in failures).most_common(1)[0][0]}",
-            f"that went on from {start_ns / SECOND:.1f} s to {end_ns / SECOND:.1f} s; {ADVICE_RECOVERY_TIMEOUT}",
+            _describe_duration(log, start_ns, end_ns),
         ]
         doubt = _doubt_failures(log, start_ns, end_ns) if streak.has_worked else "no update of that key has ever worked"
-        yield _judge(log, "key", lines, doubt, key=streak.key)
+        yield _judge(log, "key", lines, doubt, key=streak.key, window_ns=(streak.failures[0][0], end_ns))
         return
 
 
@@ -387,7 +393,10 @@ def _check_delays(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> 
     limit = "its adapter allows" if log.recovery.declared_timeout_seconds else "the default timeout is"
     lines = [
         f"the store recovered, but {delay.describe()}",
+        *delay.details,
         f"{limit} {log.max_outage_ns / SECOND:.3g} s; {ADVICE_RECOVERY_TIMEOUT}",
     ]
     doubt = (delay.doubt or _doubt_external_cluster(log)) if is_promised else "the adapter promises no shorter time"
-    yield _judge(log, SLOW_RULE, lines, doubt, node=delay.node)
+    yield _judge(
+        log, SLOW_RULE, lines, doubt, node=delay.node, window_ns=(delay.start_ns, delay.start_ns + delay.length_ns)
+    )

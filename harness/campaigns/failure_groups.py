@@ -132,7 +132,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
 
 
 def advise_on_unexplained(group_id: str) -> str:
-    return f"the store may be the reason, but nothing proves it: fix it, or mark it with `triage --known {group_id}`"
+    return f"the store may be the reason, but nothing proves it: fix it, or mark it with triage --known {group_id}"
 
 
 class SymptomSummary(msgspec.Struct, frozen=True):

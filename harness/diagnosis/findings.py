@@ -78,7 +78,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     stack: tuple[str, ...] = ()  # of a crash, innermost first
     last_words: tuple[str, ...] = ()  # of each occurrence of a crash that is not identified, with masked values
     # From the operation that the response contradicts, to the first response that did. It is None if unknown, or if no
-    # rollback of the store can explain the anomaly.
+    # rollback of the store can explain the anomaly. For liveness, it is the time in which requests failed.
     window_ns: tuple[int, int] | None = None
     may_be_loss: bool = False  # The checker has found an update in that window whose loss would explain the anomaly.
     role: str | None = None  # of the node, if a lag may explain its response

@@ -198,6 +198,7 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
         "excused_crashes": describe_excused_crashes(run.excused_crashes),
         "caveats": run.metadata.get("caveats", []),
         "client_errors": select_client_errors_to_show(run.client_errors, outcome),
+        "is_unexplained": any(finding.is_unexplained for finding in run.findings),
         "explanation": [],
         "reasons": [],
         "counterexample": [],

@@ -84,6 +84,9 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
     """
     plan = log.plan
     ensure_open_file_limit_suffices(plan)
+    if adapter.failed_probe:
+        _record_run_error(log, None, adapter.failed_probe)
+        return None
     if plan.skip_adapter_check:
         progress.print_message(ADAPTER_CHECK_SKIPPED_WARNING)
         return {"skipped": True, "checks": 0, "notes": [], "warnings": [ADAPTER_CHECK_SKIPPED_WARNING], "seconds": 0.0}
@@ -106,6 +109,10 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
         log.add_infrastructure_error(
             f"the adapter is wrong: {finding.message}; see {result.log_folder} for what its nodes and clients wrote."
             " If the check is mistaken, `run --skip-adapter-check` overrules it"
+        )
+    if result.findings:
+        log.nodes.startup_failure = (
+            "no cluster was started; if the adapter has passed its check before, suspect the store"
         )
     return result.metadata
 

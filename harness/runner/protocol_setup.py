@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from splitbrain.harness.adapter_check.conformance import ClusterOpener
 from splitbrain.harness.adapter_check.server_probe import fit_adapter_to_server
 from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.cluster import StartupError
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
@@ -30,4 +33,11 @@ def probe_server(plan: Plan, adapter: PreparedAdapter, progress: ProgressReporte
     open_cluster: ClusterOpener = partial(open_external_cluster, plan.at, announce=announce)
     if plan.cluster != EXTERNAL_CLUSTER:
         open_cluster = choose_cluster_start_function(plan.cluster, adapter)
-    return fit_adapter_to_server(adapter, open_cluster, progress.print_message, plan.nodes, plan.skip_requests, plan.at)
+    try:
+        return fit_adapter_to_server(
+            adapter, open_cluster, progress.print_message, plan.nodes, plan.skip_requests, plan.at
+        )
+    except StartupError as error:
+        if plan.cluster == EXTERNAL_CLUSTER:
+            raise
+        return replace(adapter, failed_probe=error)

@@ -266,6 +266,8 @@ def _build_liveness_incident(run: RunFiles, finding: Finding) -> Incident:
     proof = [operation for operation in run.operations if operation.invocation.i in finding.proof]
     if proof:  # The store responds, but something does not happen, such as an expiry.
         return Incident(Symptom.NO_PROGRESS, proof[0].start_ns, proof[-1].last_event_ns, finding.node, finding)
+    if finding.window_ns:  # Other requests went on succeeding.
+        return Incident(Symptom.NO_PROGRESS, *finding.window_ns, finding.node, finding)
     successes = [
         operation
         for operation in run.operations

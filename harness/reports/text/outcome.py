@@ -75,11 +75,12 @@ def _list_history_findings(run: RunFiles) -> list[Finding]:
 
 def _explain_root_cause(findings: Sequence[Finding], nodes: Sequence[str]) -> list[str]:
     root_cause = sort_root_causes_first(findings)[0]
-    if root_cause.outcome != Outcome.VIOLATION or len(root_cause.lines) == 1:
+    if not root_cause.is_failure or len(root_cause.lines) == 1:
         return _split_into_sentences(format_finding_as_headline(root_cause), nodes)
     # A message with several lines may quote a node's log. Splitting it into sentences would distort the quote, so each
     # line is kept whole.
-    return _format_whole_lines(root_cause.lines, nodes)
+    first, *others = root_cause.lines
+    return _format_whole_lines([f"unexplained: {first}" if root_cause.is_unexplained else first, *others], nodes)
 
 
 def _format_whole_lines(lines: Sequence[str], nodes: Sequence[str] = ()) -> list[str]:

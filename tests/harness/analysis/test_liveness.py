@@ -363,6 +363,14 @@ def test_updates_must_work_after_the_final_restart(is_read_only, expected):
     assert " ".join([analysis.outcome, *names]) == expected
 
 
+def test_outage_that_a_later_fault_has_ended_says_so_with_its_error_and_its_time():
+    misbehave = fail_share(1, kinds=("write",), start=4, end=11)
+    log = record(Store(misbehave), (kill(3, 4), kill(10, 11, number=2)), seconds=13)
+    (finding,) = (each for each in analyze_run(log).findings if each.is_failure)
+    assert "the most frequent error: internal error\nit had not ended when the next fault began" in finding.evidence
+    assert [round(at_ns / SECOND) for at_ns in finding.window_ns] == [4, 10]
+
+
 def test_analysis_judges_liveness_anew():
     log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5))
     assert not log.findings

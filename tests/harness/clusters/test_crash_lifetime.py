@@ -38,3 +38,19 @@ def test_crash_counts_wherever_it_happens(tmp_path, splitbrain, ending, option, 
     signatures = [compute_finding_signature(finding) for finding in read_run(folder).findings if finding.is_failure]
     assert [each.partition("/in ")[0].partition("/at ")[0] for each in signatures] == ([signature] if signature else [])
     assert reanalyze_run(folder).list_differences() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "script, status, signature",
+    [("echo FATAL no map; exit 3", 4, "exit/FATAL no map"), ("kill -11 $$", 1, "exit/signal 11")],
+)
+def test_crash_counts_in_the_probe_of_a_protocol_client(tmp_path, splitbrain, script, status, signature):
+    (tmp_path / "store.py").write_text(
+        "from splitbrain.protocols import Redis\n"
+        f"class Store(Redis):\n    def command(self, node, nodes): return ['sh', '-c', {script!r}]\n"
+    )
+    output = splitbrain("run", "--system=store.py", "--nodes=1", "--faults=kill", cwd=tmp_path)
+    assert output.returncode == status, output.stdout + output.stderr
+    (finding,) = [each for each in read_run((tmp_path / "results/latest").resolve()).findings if each.is_failure]
+    assert compute_finding_signature(finding).startswith(signature)
