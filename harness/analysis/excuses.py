@@ -28,7 +28,7 @@ but nothing shows that it had to:
 8. A plain exit at a start or during any fault, and SIGKILL from an unknown sender.
 9. An abort under `fails_fast`, about a timeout during a fault, or at a start without peers. On a hung disk, any abort
    that is no panic.
-10. An assertion about the clock while a clock was wrong.
+10. An assertion about the clock while a clock was wrong, or about a timeout at a start.
 11. Anything but a memory error or an explicit assertion: at the final shutdown; at a start, if it mentions a peer, a
     lock or a timeout; and in a cluster that never came up, since its command may be wrong.
 
@@ -298,7 +298,8 @@ def _find_doubt(setting: _Setting, crash: CrashFacts) -> str | None:
         return "the cluster was not up yet"
     if not crash.is_certain_bug and crash.is_at_shutdown:
         return "the cluster was being shut down"
-    if not crash.is_certain_bug and crash.is_starting and crash.may_name_obstacle:
+    may_have_waited = crash.names(NETWORK_ERROR) if crash.is_certain_bug else crash.may_name_obstacle
+    if crash.is_starting and may_have_waited and crash.kind is not CrashKind.MEMORY_ERROR:
         return "the node was still starting"
     if crash.kind is CrashKind.ASSERTION and crash.names(CLOCK):
         return setting.describe_wrong_clock()

@@ -100,7 +100,7 @@ def answer(run, **declared):
         (CLOCK, 'time="06:00:00" level=fatal msg="commit index moved backwards"\n', 1, {}, "unexplained"),
         (CLOCK, 'time="06:00:00" level=fatal msg="time went backwards"\n', 1, {}, "explained"),
         (OWN_KILL, panic("index 9 is beyond the commit after the election timeout"), 2, START, "unexplained"),
-        (OWN_KILL, "assertion failed: the term rose after the timeout\n", -6, START, "violation"),
+        (OWN_KILL, "assertion failed: the term rose after the timeout\n", -6, START, "unexplained"),
         (PEER_KILL, panic("cannot decode peers"), 2, START, "unexplained"),
     ],
     ids=lambda value: str(value)[:30],

@@ -131,7 +131,8 @@ volumes:
         assert not container.attrs["HostConfig"]["PortBindings"]
         data = tmp_path / "run/nodes/storage/data"
         writable = {mount["Source"] for mount in container.attrs["Mounts"] if mount["RW"]}
-        writable.remove(str(cluster.nodes["storage"].stack_file.path))
+        stack_file = cluster.nodes["storage"].stack_file
+        writable -= {str(stack_file.path), str(stack_file.workers_path)}
         assert writable == {str(data / name) for name in ("var-lib-notes", "uploads", "missing")}
         volume = data / "var-lib-notes"
         assert volume.stat().st_uid == 1000

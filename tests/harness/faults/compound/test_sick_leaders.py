@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excuses import Answer, CrashFacts, judge_crash
+from splitbrain.harness.analysis.excuses import CrashFacts, Ruling, judge_crash
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -115,8 +115,8 @@ def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stu
 )
 def test_hung_disk_excuses_only_a_timeout(stuck, kind, message, is_excused):
     crash = CrashFacts(node="n1", at_ns=SECOND, kind=kind, message=message, exposed_to=[HUNG_DISK.id])
-    answers = {True: Answer.EXPLAINED, None: Answer.UNEXPLAINED, False: Answer.VIOLATION}
-    assert judge_crash(stuck, crash).answer is answers[is_excused]
+    answers = {True: Ruling.EXPLAINED, None: Ruling.UNEXPLAINED, False: Ruling.VIOLATION}
+    assert judge_crash(stuck, crash).ruling is answers[is_excused]
 
 
 def test_only_a_schedule_file_repeats_an_outage_within_a_run(stuck):
