@@ -188,7 +188,7 @@ def test_unavailability_under_planned_faults_cannot_be_made_up_by_an_extension(
 ) -> None:
     result = make_run(make_unavailable(FakeCluster(), 2, 11.5), rate=600.0)
     assert (result.outcome, result.extended_seconds) == ("inconclusive", 0)
-    assert "operations answered under faults" in result.findings[0].subject
+    assert any("operations answered under faults" in reason for reason in result.reasons)
 
 
 @pytest.mark.usefixtures("without_reports")

@@ -27,8 +27,13 @@ def find_leader():
     return HOST
 
 
+def give_up():
+    os.write(2, b"FATAL the sync has timed out\n")
+    os._exit(1)
+
+
 def sync_journal():
-    watchdog = threading.Timer(2, os._exit, [1])
+    watchdog = threading.Timer(2, give_up)
     if MODE == "watchdog":
         watchdog.start()
     os.fsync(journal)
