@@ -275,9 +275,9 @@ def _collect_findings(
     for node in raft.nodes_with_gaps:
         findings.append(Finding(Outcome.INCONCLUSIVE, Check.EVENTS, node=node, evidence=ADVICE_LOWER_RATE))
     findings += log.findings_of_checks(Check.EXIT)
+    findings += infrastructure_errors  # A failed adapter check says more than the start that it has prevented.
     findings += crashes.exits
     findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
-    findings += infrastructure_errors
     findings += log.findings_of_checks(Check.PASS_CRITERION)
     has_failure = any(finding.is_failure for finding in (*findings, *liveness_failures))
     findings += _early_end_findings(log, has_failure=has_failure)
