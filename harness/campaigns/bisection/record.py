@@ -1,0 +1,91 @@
+"""Defines bisections.json, in which a night stores its bisections for its pages and for the next night."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.text import format_count
+
+BISECTIONS_FILE = "bisections.json"
+SHORT_HASH_LENGTH = 12
+
+
+class BisectionState(StrEnum):
+    FOUND = "found"
+    OLDER = "older"  # The good end has it too.
+    UNFINISHED = "unfinished"
+    IMPOSSIBLE = "impossible"
+
+
+class Suspect(msgspec.Struct, frozen=True):
+    commit: str
+    subject: str  # the user's text, which a page must escape
+    probability: float  # that this is the first bad commit
+
+    @property
+    def label(self) -> str:
+        return f"{self.commit[:SHORT_HASH_LENGTH]} ({self.subject})"
+
+
+class Bisection(msgspec.Struct, frozen=True):
+    """The search for the first commit with a failure, or for the first one that exceeds a limit."""
+
+    state: BisectionState
+    combination: str  # the label of the cell
+    signature: str = ""  # of the failure, as in its group
+    limit: str = ""  # for a slowdown, such as "p50=10%"
+    reason: str = ""  # why it is impossible, or why it is unfinished
+    good: str = ""  # The commits at the ends of the range, as far as they are known.
+    bad: str = ""
+    # The commits that may still be the first bad one, the likeliest first. A finished search has several only if some
+    # cannot be tested.
+    suspects: tuple[Suspect, ...] = ()
+    runs: int = 0  # in all nights
+    command: str = ""  # bisects the range by hand
+
+    @property
+    def culprit(self) -> Suspect | None:
+        """The first bad commit, if the search has found it and ruled out all others."""
+        return self.suspects[0] if self.state == BisectionState.FOUND and len(self.suspects) == 1 else None
+
+    def describe(self) -> str:
+        """Returns one line of plain text, which does not name the failure or the limit."""
+        commit_range = f"{self.good[:SHORT_HASH_LENGTH]}..{self.bad[:SHORT_HASH_LENGTH]}"
+        runs = format_count(self.runs, "run")
+        if self.state == BisectionState.IMPOSSIBLE:
+            return f"not bisected: {self.reason}"
+        if self.state == BisectionState.OLDER:
+            return f"older than these commits: the good end of {commit_range} has it too"
+        if not self.suspects:
+            return f"bisection of {commit_range} unfinished after {runs}: {self.reason}"
+        first = self.suspects[0]
+        if self.state == BisectionState.UNFINISHED:
+            suspect = f"the suspect is {first.label}, with {format_probability(first.probability)}"
+            return f"bisection of {commit_range} unfinished after {runs}: {suspect}; {self.reason}"
+        if self.culprit:
+            return f"since {first.label}, with a probability of {format_probability(first.probability)} after {runs}"
+        others = ", ".join(suspect.commit[:SHORT_HASH_LENGTH] for suspect in self.suspects[1:])
+        return f"since {first.label} or one of these, which no run can rule out: {others}"
+
+
+def format_probability(probability: float) -> str:
+    """Rounds down, so that no guess looks certain."""
+    return f"{min(99, int(100 * probability))} %"
+
+
+def read_bisections(campaign_folder: Path) -> list[Bisection]:
+    """Returns none if the night made none, or if the file is damaged."""
+    try:
+        return msgspec.json.decode((campaign_folder / BISECTIONS_FILE).read_bytes(), type=list[Bisection])
+    except (OSError, msgspec.DecodeError, RecursionError):
+        return []
+
+
+def write_bisections(campaign_folder: Path, bisections: Sequence[Bisection]) -> None:
+    content = msgspec.json.format(msgspec.json.encode(bisections), indent=1).decode()
+    write_atomically(campaign_folder / BISECTIONS_FILE, f"{content}\n")
