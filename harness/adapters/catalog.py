@@ -208,6 +208,13 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
             description["libraries"] = self.choice.library_versions
         return description
 
+    def list_store_images(self) -> list[str]:
+        """Returns the ids of the images that hold the store. One that only mounts the host's programs does not."""
+        if self.deployment:
+            services = (instance.service for instance in self.deployment.instances if instance.is_node)
+            return sorted({self.deployment.images[service].image.id for service in services})
+        return [self.image.id] if self.image and not self.image.folders else []
+
     def _run_version_command(self) -> str:
         """Returns the output of the store's version command, or "" if the command is missing or takes too long."""
         if not self.version_command:

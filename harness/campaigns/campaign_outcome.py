@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import time
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -20,8 +21,10 @@ from splitbrain.harness.campaigns.failure_groups import (
     SymptomSummary,
     format_date_and_revision,
     judge_group,
-    read_earlier_campaign_summaries,
 )
+from splitbrain.harness.campaigns.history.night_counts import count_combinations
+from splitbrain.harness.campaigns.history.nights import read_earlier_nights
+from splitbrain.harness.campaigns.history.records import CombinationRuns
 from splitbrain.harness.campaigns.jobs import summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
@@ -87,6 +90,16 @@ class CampaignReport(msgspec.Struct, frozen=True):
     compared: tuple[Comparison, ...] = ()
     tolerate: int | str | None = None
     early_stops: tuple[str, ...] = ()  # what the limits on violations have cut off
+    started_at: float | None = None  # on the monotonic clock, as if the night had never been interrupted
+
+    @property
+    def duration_seconds(self) -> float:
+        """Includes the preparation, and all that follows the runs: shrinking, comparisons, experiments, bisections."""
+        return self.results.elapsed_seconds if self.started_at is None else time.monotonic() - self.started_at
+
+    @property
+    def combinations(self) -> list[CombinationRuns]:
+        return count_combinations(self.metadata, self.results)
 
     @property
     def rises(self) -> list[Rise]:
@@ -191,7 +204,7 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
 
     Groups that the user has marked as known bugs are moved to the end.
     """
-    earlier_campaigns = list(read_earlier_campaign_summaries(report.folder, report.metadata.campaign))
+    earlier_campaigns = list(read_earlier_nights(report.folder, report.metadata.campaign))
     nights = report.gather_observations() if report.groups else []
     samples, summaries = collect_samples(report.results), []
     for group in report.groups:
@@ -263,7 +276,7 @@ def _covers(signature: str, other: str) -> bool:
 
 def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
     seen = {bucket.signature for bucket in report.results.buckets.values()}
-    for campaign in read_earlier_campaign_summaries(report.folder, report.metadata.campaign):
+    for campaign in read_earlier_nights(report.folder, report.metadata.campaign):
         seen.update(campaign.symptoms, *(group.all_signatures for group in campaign.groups))
     symptoms: dict[str, SymptomSummary] = {}
     for (_, sighting), bucket in report.results.symptoms.items():
@@ -347,7 +360,7 @@ def find_disappeared_failures(
 
     Each failure is paired with the previous campaign's summary.
     """
-    previous = next(read_earlier_campaign_summaries(report.folder, report.metadata.campaign), None)
+    previous = next(read_earlier_nights(report.folder, report.metadata.campaign), None)
     if previous is None:
         return []
     current_signatures = {signature for group in groups for signature in group.all_signatures}

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
+from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.rates import Sample, find_rises, list_setups_without_rate
 from splitbrain.harness.campaigns.sightings import (
@@ -32,6 +33,7 @@ from splitbrain.harness.diagnosis.earlier_formats import (
 )
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.stats import Estimate
@@ -41,7 +43,6 @@ METADATA_FILE = "campaign.json"
 JOURNAL_FILE = "runs.jsonl"
 SUMMARY_FILE = "findings.json"
 COMPARISONS_FOLDER = "compared"
-MAX_EARLIER_CAMPAIGNS = 60
 MAX_TITLE_LENGTH = 200
 MAX_LAST_WORDS = 8
 
@@ -165,6 +166,13 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     symptoms: list[str] = []  # their signatures
     new_symptoms: list[SymptomSummary] = []
     not_run: list[str] = []
+    # Release 1.2 and earlier did not store the rest. history/nights.py derives it from their other files.
+    outcome: Outcome | None = None
+    headline: str = ""
+    duration_seconds: float = 0.0
+    combinations: list[CombinationRuns] = []
+    comparisons: list[ComparedBuilds] = []
+    ended: bool = True  # If not, this was derived from the night's journal, and has no groups.
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
@@ -245,17 +253,6 @@ def list_campaign_folders(results: Path, name: str) -> list[Path]:
 def list_earlier_campaign_folders(folder: Path, name: str) -> list[Path]:
     folders = list_campaign_folders(folder.parent, name)
     return folders[: folders.index(folder)] if folder in folders else []
-
-
-def read_earlier_campaign_summaries(folder: Path, name: str) -> Iterator[CampaignSummary]:
-    """Yields the summaries of the campaigns with this name that started before `folder`, the newest one first."""
-    for earlier in reversed(list_earlier_campaign_folders(folder, name)[-MAX_EARLIER_CAMPAIGNS:]):
-        try:
-            summary = read_campaign_summary(earlier)
-        except (OSError, msgspec.DecodeError):
-            # The campaign has no readable summary. It never ended, or it ran before Splitbrain wrote summaries.
-            continue
-        yield summary
 
 
 def format_failure_rate(rate: Estimate) -> str:

@@ -311,7 +311,7 @@ class JobDispatcher:
         """
         failed_rows = [row for row in result.rows if row.classification.has_failure]
         for index, row in enumerate(failed_rows):
-            keys = {(result.cell, name) for name in (next(iter(row.signatures), ""), *row.unexplained)}
+            keys = {(result.cell, name) for name in (*(row.signatures or [""]), *row.unexplained)}
             # Rerun one seed for each new kind of failure, because the first simulation saved no logs or history. If the
             # user has listed the seeds explicitly, also rerun each job's first failing seed, even if that kind of
             # failure has been seen before.
@@ -340,4 +340,5 @@ class JobDispatcher:
             missing_clusters=self._scheduler.find_missing_clusters(self._pool.lacks_cluster) if ended else (),
             tolerate=self._campaign.tolerate,
             early_stops=self._early_stops,
+            started_at=self._started_at,
         )

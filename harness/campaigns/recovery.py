@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.analysis.role_faults import FaultsByRole
@@ -57,6 +58,7 @@ class StoredRun(msgspec.Struct):
     excused_crashes: list[ExcusedCrash] = []
     symptoms: list[Finding] = []
     observation: Observation | None = None
+    build_identity: BuildIdentity = BuildIdentity()
 
     def to_run_result(self, folder: Path) -> RunResult:
         return replace(
@@ -74,6 +76,7 @@ class StoredRun(msgspec.Struct):
             excused_crashes=self.excused_crashes,
             symptoms=self.symptoms,
             observation=self.observation,
+            build_identity=self.build_identity,
         )
 
 

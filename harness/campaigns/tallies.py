@@ -10,6 +10,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 import numpy as np
@@ -18,6 +19,7 @@ from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
+from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
@@ -202,6 +204,11 @@ class CellTally(msgspec.Struct):
         return sum(self.outcomes.values())
 
 
+class RunVerdict(NamedTuple):
+    is_judged: bool
+    signatures: tuple[str, ...]  # of its failures, with the store's prefix
+
+
 class CampaignResults:
     """Accumulates the results of a campaign's finished jobs."""
 
@@ -216,6 +223,9 @@ class CampaignResults:
         # Symptoms wait here, unless a fixed entry makes failures of them.
         self.symptoms: dict[tuple[int, TargetSighting], FailureBucket] = {}
         self.renamed_signatures: set[tuple[str, str]] = set()  # see `add_current_signatures`
+        # By cell, and by the identity that the runs have recorded. A build can change during a night.
+        self.verdicts: dict[tuple[int, BuildIdentity], Counter[RunVerdict]] = {}
+        self.rerun_folders: dict[tuple[int, int], str] = {}  # their names, by cell and seed
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
         # The simulator measures coverage with named probes, each of which detects a rare event in Raft. This counter
@@ -256,7 +266,10 @@ class CampaignResults:
         tally = self.tallies[result.cell]
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds
+        verdicts = self.verdicts.setdefault((result.cell, result.record.build_identity), Counter())
         for row in result.rows:
+            signatures = tuple(self.targets[result.cell].prefix + name for name in row.signatures)
+            verdicts[RunVerdict(row.classification.is_judged, signatures)] += 1
             tally.outcomes[row.outcome] += 1
             tally.classes[row.classification] += 1
             tally.ok_operations += row.operations[0]
@@ -297,9 +310,6 @@ class CampaignResults:
         key = result.cell, sighting
         if key not in self.symptoms:
             example = self._make_example(result, row, plain_signature, reason)
-            if not example.command:
-                plan = self.cells[result.cell].make_plan_for_seed(row.seed)
-                example = replace(example, command=format_rerun_command_outside_campaign(plan))
             self.symptoms[key] = FailureBucket(sighting.failure.signature, result.cell, example)
         self.symptoms[key].run_ids.add(row.seed)
 
@@ -337,12 +347,12 @@ class CampaignResults:
         return Outcome.VIOLATION in self.judge_failures(cell_index)
 
     def _make_example(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> FailureExample:
-        run_folder = command = ""
+        cell = self.cells[result.cell]
         if row.run:
             run_folder = str(self.folder / row.run)
-            command = format_command_to_repeat_run(
-                self.cells[result.cell].plan, Path(run_folder), result.record.command, row.outcome
-            )
+            command = format_command_to_repeat_run(cell.plan, Path(run_folder), result.record.command, row.outcome)
+        else:
+            run_folder, command = "", format_rerun_command_outside_campaign(cell.make_plan_for_seed(row.seed))
         return FailureExample(
             result.cell,
             row.seed,
@@ -403,10 +413,19 @@ class CampaignResults:
                 is_same_run = record.seed == rerun.number and record.build == rerun.record.build and not record.run
                 if is_same_run and record.outcome == rerun.record.outcome and classify_run(record).has_failure:
                     records[index] = rerun.record
-        for bucket in self.buckets.values():
-            for sighting, example in bucket.examples.items():
-                if not example.run and (example.cell, example.seed) == (rerun.cell, rerun.number):
-                    bucket.examples[sighting] = replace(example, run=rerun.record.run, command=rerun.record.command)
+        (row,) = rerun.rows
+        self.rerun_folders[rerun.cell, rerun.number] = row.run
+        if not row.run:
+            return
+        # Meanwhile a seed with fewer operations may have become the example. The one with the report replaces it.
+        for plain_signature, reason in (row.reasons_by_signature | row.symptoms).items():
+            sighting = self._find_sighting(rerun, row, plain_signature)
+            example = self._make_example(rerun, row, plain_signature, reason)
+            if plain_signature in row.symptoms:
+                if (symptom := self.symptoms.get((rerun.cell, sighting))) and not symptom.example.run:
+                    symptom.example = example
+            elif bucket := self.buckets.get((rerun.cell, sighting.failure.signature)):
+                bucket.add_sighting(sighting, example)
 
     def group_failures(self) -> list[FailureGroup]:
         """Groups the failures by cause, and returns the group with the most runs first."""

@@ -25,8 +25,8 @@ from splitbrain.harness.campaigns.failure_groups import (
     list_campaign_folders,
     read_basic_campaign_info,
     read_campaign_summary,
-    read_earlier_campaign_summaries,
 )
+from splitbrain.harness.campaigns.history.nights import read_earlier_nights
 from splitbrain.harness.campaigns.known_failures import (
     NO_EVIDENCE,
     KnownFailure,
@@ -105,7 +105,7 @@ def list_or_mark_campaign_failures(
     marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, note, targets)
     if note and known_ is None and fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
-    _mark_groups(marker, summary.groups, read_earlier_campaign_summaries(folder, outline.campaign), known_, fixed)
+    _mark_groups(marker, summary.groups, read_earlier_nights(folder, outline.campaign), known_, fixed)
     samples = read_samples(folder)
     marker.learn_rates(samples)
     if marker.has_changes:
@@ -114,7 +114,7 @@ def list_or_mark_campaign_failures(
     for warning in (*find_typos_in_signatures(known), *find_typos_in_conditions(known, nights)):
         print_notice(warning)
     groups = [_update_group_status(group, known, samples) for group in summary.groups]
-    groups = add_covered_crashes(groups, read_earlier_campaign_summaries(folder, outline.campaign), known)
+    groups = add_covered_crashes(groups, read_earlier_nights(folder, outline.campaign), known)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
         lists = {

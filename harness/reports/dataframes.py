@@ -1,4 +1,4 @@
-"""Loads runs as pandas data frames for notebooks: `from splitbrain.runs import run, runs`.
+"""Loads a run as pandas data frames for notebooks: `from splitbrain.runs import run`.
 
 Times are nanoseconds from the start of the run, as in the run's files. docs/reference/results.md has the columns.
 """
@@ -12,7 +12,6 @@ from typing import Any
 import pandas as pd
 
 from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
-from splitbrain.harness.reports.run_index import RunIndex, build_runs_table
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.tables import build_operations_table, build_typed_table
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
@@ -101,15 +100,3 @@ def run(folder: str | Path) -> Run:
         raise ValueError(f"{folder} is not the folder of a run: it has no run.json") from None
     except JSON_DECODE_ERRORS as error:
         raise ValueError(f"{resolved_folder / 'run.json'} is damaged: {error}") from error
-
-
-def runs(results: str | Path = "results") -> pd.DataFrame:
-    """Returns one row per run in a results folder, failures first. The column `run` has each run's relative path.
-
-    Raises:
-        ValueError: The folder does not exist.
-    """
-    results_folder = Path(results)
-    if not results_folder.is_dir():
-        raise ValueError(f"there is no folder {results}")
-    return build_runs_table(RunIndex(results_folder).list_runs())

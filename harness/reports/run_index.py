@@ -10,16 +10,20 @@ import datetime as dt
 import os
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 import msgspec
-import pandas as pd
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
 
+from splitbrain.harness.adapters.build_identity import read_build_identity
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.diagnosis.findings import worst_outcome
-from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS, format_root_cause
@@ -35,7 +39,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
 # The version of the cached rows. Increase it whenever you change how a row is computed from run.json.
-CACHE_VERSION = 3
+CACHE_VERSION = 4
 UNFINISHED = "unfinished"
 """The index shows this outcome for a run that is still in progress, or that was killed before its analysis."""
 OUTCOME_ORDER = (Outcome.VIOLATION, Outcome.INFRASTRUCTURE, Outcome.INCONCLUSIVE, UNFINISHED, Outcome.PASS)
@@ -77,6 +81,14 @@ class RunIndexRow(msgspec.Struct, frozen=True):
     # Labels for the run's violations, such as `stale-read/follower`. Runs that failed in the same way have the same
     # labels.
     kind: str = ""
+    signature: str = ""  # of its first failure, which may be an unexplained one
+    build_id: str = ""  # the label of the build's identity
+    commit: str = ""
+    dirty: bool = False
+
+
+_COLUMN_TYPES = {str: pa.string(), int: pa.int64(), float: pa.float64(), bool: pa.bool_()}
+RUN_SCHEMA = pa.schema([(field.name, _COLUMN_TYPES[field.type]) for field in msgspec.structs.fields(RunIndexRow)])
 
 
 class FilterDropdown(NamedTuple):
@@ -143,13 +155,21 @@ def write_run_index_page(results: Path) -> Path:
     with lock_folder(results, wait=True):
         rows = RunIndex(results).list_runs()
         temporary_path = temporary_path_for(results / "runs.parquet")
-        build_runs_table(rows).to_parquet(temporary_path, index=False)
+        with temporary_path.open("wb") as file:
+            pq.write_table(build_runs_table(rows), file)
         temporary_path.replace(results / "runs.parquet")
         return write_atomically(results / "index.html", render_index_page(rows))
 
 
-def build_runs_table(rows: list[RunIndexRow]) -> pd.DataFrame:
-    return pd.DataFrame([msgspec.to_builtins(row) for row in rows], columns=list(RunIndexRow.__struct_fields__))
+def build_runs_table(rows: list[RunIndexRow]) -> pa.Table:
+    return pa.table([list(map(attrgetter(name), rows)) for name in RUN_SCHEMA.names], schema=RUN_SCHEMA)
+
+
+def sort_runs_table(table: pa.Table) -> pa.Table:
+    """Puts failures first. Seeds without a folder have no time of their own, so the runs of a night stay together."""
+    rank = pc.index_in(table["outcome"], pa.array([str(outcome) for outcome in OUTCOME_ORDER]))
+    keys = [("rank", "ascending"), ("campaign", "descending"), ("name", "descending"), ("seed", "ascending")]
+    return table.append_column("rank", rank).sort_by(keys).drop_columns("rank")
 
 
 def render_index_page(rows: list[RunIndexRow]) -> str:
@@ -234,7 +254,7 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
     if not reasons:
         reasons = [f"it stopped in the phase {metadata.get('phase', '?')!r}"]
     findings = load_stored_findings({**metadata, "reasons": reasons})
-    report_path = folder / "report.html"
+    report_path, identity = folder / "report.html", read_build_identity(metadata)
     return RunIndexRow(
         outcome=str(outcome) if outcome in tuple(Outcome) else UNFINISHED,
         campaign=format_path_as_valid_unicode(folder.parent.name),
@@ -251,6 +271,10 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
         wall_seconds=_convert_or_default(metadata.get("wall_seconds"), float, 0.0),
         reason=format_root_cause(findings),
         kind=" and ".join(compute_violation_signatures(findings)),
+        signature=next(iter(select_failures(findings)), ""),
+        build_id=identity.label,
+        commit=identity.commit,
+        dirty=identity.dirty,
         command=str(metadata.get("command", "")),
         run=format_path_as_valid_unicode(folder.relative_to(results)),
         link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",

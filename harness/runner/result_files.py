@@ -59,6 +59,7 @@ def write_results(
     """Writes a run's result files and returns its `RunResult`. A write error never hides a violation."""
     result = make_run_result_from_analysis(scenario, log, analysis, metadata["command"])
     result.run = str(folder.path)
+    result.build_identity = metadata["build_identity"]
     result.wall_seconds = round(folder.age_seconds(), 3)
     result.promises = summarize_consensus_properties(log, analysis)
     result.coverage = coverage

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.examined_keys import ExaminedKey, list_examined_keys
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
@@ -90,6 +91,7 @@ class RunResult(msgspec.Struct):
     faults_by_role: FaultsByRole = {}
     omitted_requests: list[str] = []  # the kinds of request that the search left out in this run
     observation: Observation | None = None  # None for simulated runs, and for those of earlier releases
+    build_identity: BuildIdentity = BuildIdentity()  # unknown for a run without a folder
 
     @property
     def headline(self) -> str:

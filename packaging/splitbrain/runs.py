@@ -1,5 +1,6 @@
 """Runs as data frames, for notebooks: see docs/reference/results.md."""
 
-from splitbrain.harness.reports.dataframes import Run, run, runs
+from splitbrain.harness.campaigns.history.runs_table import runs
+from splitbrain.harness.reports.dataframes import Run, run
 
 __all__ = ["Run", "run", "runs"]

@@ -12,12 +12,12 @@ from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
     GroupSummary,
     format_failure_rate,
-    read_earlier_campaign_summaries,
 )
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.history.nights import read_earlier_nights
 from splitbrain.harness.campaigns.output.markdown import (
     describe_how_much_was_tested,
     find_report_links_of_example_run,
@@ -45,9 +45,7 @@ STATUS_LABELS = {
 
 def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
     coverage = sum_fault_coverage_by_store(report.results)
-    earlier = list(
-        islice(read_earlier_campaign_summaries(report.folder, report.metadata.campaign), MAX_LISTED_CAMPAIGNS)
-    )
+    earlier = list(islice(read_earlier_nights(report.folder, report.metadata.campaign), MAX_LISTED_CAMPAIGNS))
     return render_html_page(
         "campaign.html",
         report.outcome,

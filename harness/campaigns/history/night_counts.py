@@ -1,0 +1,88 @@
+"""Turns one night's results into the records of the history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_builtin_store
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.compare.metrics import METRICS
+from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
+from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.tallies import CampaignResults, RunVerdict
+from splitbrain.harness.util.stats import Estimate
+
+
+class NightBuilds:
+    """Tells the build of each run, also of one that has recorded none, such as a seed without a folder."""
+
+    def __init__(self, metadata: CampaignMetadata, results: CampaignResults) -> None:
+        self._cells = metadata.cells
+        self._working_tree = identify_builtin_store(
+            metadata.revision, dirty=metadata.dirty, release=metadata.splitbrain_version
+        )
+        self._recorded: dict[tuple[str, str], set[BuildIdentity]] = {}
+        for cell_index, identity in results.verdicts:
+            if identity:
+                plan = self._cells[cell_index].plan
+                self._recorded.setdefault((plan.target_name, plan.cluster), set()).add(identity)
+
+    def identify(self, cell_index: int, recorded: BuildIdentity) -> BuildIdentity:
+        plan = self._cells[cell_index].plan
+        # A worker gets the built-in store's sources without their repository.
+        if plan.system == BUILTIN and not plan.build.startswith(("git:", "image:")) and not recorded.commit:
+            return self._working_tree
+        others = self._recorded.get((plan.target_name, plan.cluster), set())
+        return next(iter(others)) if not recorded and len(others) == 1 else recorded
+
+
+def count_combinations(metadata: CampaignMetadata, results: CampaignResults) -> list[CombinationRuns]:
+    """Returns them in the order of their cells. A combination without a run is left out."""
+    builds, names = NightBuilds(metadata, results), name_combinations(metadata.cells)
+    totals: dict[tuple[str, str, BuildIdentity], Counter[RunVerdict]] = {}
+    for (cell_index, recorded), verdicts in sorted(results.verdicts.items(), key=lambda item: item[0][0]):
+        key = names[cell_index], metadata.cells[cell_index].plan.target_name, builds.identify(cell_index, recorded)
+        totals.setdefault(key, Counter()).update(verdicts)
+    return [
+        CombinationRuns(
+            *key,
+            runs=verdicts.total(),
+            judged=sum(count for verdict, count in verdicts.items() if verdict.is_judged),
+            failures=[(verdict.signatures, count) for verdict, count in verdicts.most_common() if verdict.signatures],
+        )
+        for key, verdicts in totals.items()
+    ]
+
+
+def summarize_comparisons(metadata: CampaignMetadata, comparisons: Sequence[Comparison]) -> list[ComparedBuilds]:
+    """`comparisons` are in the order of the cells that have `against`."""
+    pairs = zip(name_combinations(metadata.cells), metadata.cells, strict=True)
+    compared_cells = [(name, cell) for name, cell in pairs if cell.against]
+    keys = {metric.name: metric.key for metric in METRICS}
+    return [
+        ComparedBuilds(
+            combination=name,
+            identity=_find_only(run.build_identity for run in comparison.runs if run.build == comparison.b),
+            baseline=cell.against,
+            baseline_identity=_find_only(run.build_identity for run in comparison.runs if run.build == comparison.a),
+            outcome=comparison.outcome,
+            headline=next(iter(comparison.lines), comparison.message),
+            ratios={
+                keys[row.label]: Estimate(row.ratio.value, row.ratio.low, row.ratio.high)
+                for row in comparison.rows
+                if row.ratio and row.ratio.value and row.label in keys
+            },
+            limit=cell.limit,
+            page=f"{COMPARISONS_FOLDER}/{Path(comparison.folder).name}/compare.html",
+        )
+        for (name, cell), comparison in zip(compared_cells, comparisons, strict=False)
+    ]
+
+
+def _find_only(identities: Iterable[BuildIdentity]) -> BuildIdentity:
+    distinct = set(filter(None, identities))
+    return distinct.pop() if len(distinct) == 1 else BuildIdentity()

@@ -1,0 +1,80 @@
+"""Defines what a night's summary says about each combination and each comparison, for later nights to read.
+
+A *combination* is a cell under a name that stays the same from night to night, although the build changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
+from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.campaigns.sightings import omit_secret_settings
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.stats import Estimate
+
+
+class CombinationRuns(msgspec.Struct, frozen=True):
+    """One night's runs of one combination on one build. A build that changes during the night gives two of these."""
+
+    combination: str
+    build: str  # its name, such as "current"
+    identity: BuildIdentity
+    runs: int
+    judged: int  # the runs that passed or had a failure
+    failures: list[tuple[tuple[str, ...], int]]  # the signatures of a run, with the number of such runs
+
+    @property
+    def failed(self) -> int:
+        return sum(count for _, count in self.failures)
+
+    def count_failed(self, signatures: Collection[str]) -> int:
+        """Returns the number of runs with any of these signatures, which have their store's prefix."""
+        return sum(
+            count
+            for seen, count in self.failures
+            if any(covers_signature(name, signature) for name in seen for signature in signatures)
+        )
+
+
+class ComparedBuilds(msgspec.Struct, frozen=True):
+    """One night's comparison of a combination's build with its baseline."""
+
+    combination: str
+    identity: BuildIdentity
+    baseline: str  # its name, such as "git:v1.4"
+    baseline_identity: BuildIdentity
+    outcome: Outcome
+    headline: str
+    ratios: dict[str, Estimate]  # of the build to the baseline, by the metric's key in `limit`
+    limit: str
+    page: str  # relative to the night's folder
+
+
+def covers_signature(signature: str, other: str) -> bool:
+    return match_failure(Failure(signature), Failure(other)) is Match.SAME
+
+
+def name_combinations(cells: Sequence[Cell]) -> list[str]:
+    """Returns the combination of each cell.
+
+    A commit or an image, such as `image:nightly-0102`, is left out, unless it tells two builds of the store apart.
+    """
+    names = []
+    for cell in cells:
+        plan = replace(cell.plan, options=omit_secret_settings(cell.plan.options), block=Plan().block)
+        peers = {other.plan.build for other in cells if other.plan.system == plan.system and not other.regression}
+        if plan.build.startswith(("git:", "image:")) and peers == {plan.build}:
+            plan = replace(plan, build=DEFAULT_BUILD)
+        if cell.regression:
+            names.append(replace(cell, plan=plan).label)
+        else:
+            label = format_campaign_configuration_label(plan)
+            names.append(f"the scenario {cell.scenario} ({label})" if cell.scenario else label)
+    return names
