@@ -68,7 +68,9 @@ COMMANDS = {
     ),
     "keep": CommandEntry("keep", "keep_failure_as_regression_test", "Keep a failure as a regression test."),
     "compare": CommandEntry("compare", "compare_store_builds", "Compare two builds under the same load and faults."),
-    "bisect": CommandEntry("bisect", "find_first_bad_commit", "Find the commit that introduced a failure."),
+    "bisect": CommandEntry(
+        "bisect", "find_first_bad_commit", "Find the commit that introduced a failure or a slowdown."
+    ),
     "worker": CommandEntry(
         "worker", "serve_remote_campaign_jobs", "Run the jobs of other machines' campaigns on this machine."
     ),

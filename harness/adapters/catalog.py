@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode, resolve_build
+from splitbrain.harness.adapters.builtin.builds import open_project_repository, resolve_build
 from splitbrain.harness.adapters.builtin.raft_specific_checks import BUILTIN_HOOKS
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.declarations.settings import hide_secrets_in_settings
@@ -462,21 +462,15 @@ def _open_repository(capabilities: AdapterCapabilities, adapter_name: str) -> Re
     return Repository(Path(folder), f"the store of {adapter_name}")
 
 
-def list_store_commits(adapter_name: str, good: str, bad: str, print_message: LogMessage) -> list[tuple[str, str]]:
-    """Returns the hash and subject of the store's commits in `good..bad`, oldest first.
-
-    Raises `UsageError` if the adapter declares no repository.
-    """
+def find_store_repository(
+    adapter_name: str, cluster: str, options: tuple[str, ...], print_message: LogMessage
+) -> Repository | None:
+    """Returns None if the adapter declares none. Builds nothing."""
     if adapter_name == BUILTIN:
-        return list_commits_changing_raftnode(good, bad)
-    choice = _provide_libraries(find_adapter(adapter_name), print_message)
-    capabilities = _load_in_subprocess(choice).capabilities
-    if not capabilities.repository:
-        raise UsageError(
-            f"the adapter {adapter_name} does not say where the sources of its store are: give it `repository`, and"
-            " `make` if they have to be built (docs/reference/adapters.md)"
-        )
-    return _open_repository(capabilities, adapter_name).list_commits(good, bad)
+        return open_project_repository()
+    choice = _choose_adapter(adapter_name, "", {"cluster": cluster, "seed": 1}, options, varied_options=())
+    capabilities = _load_in_subprocess(_provide_libraries(choice, print_message)).capabilities
+    return _open_repository(capabilities, adapter_name) if capabilities.repository else None
 
 
 def _load_in_subprocess(choice: AdapterChoice) -> LoadResult:

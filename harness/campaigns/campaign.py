@@ -5,6 +5,7 @@
 - `campaign_folder.py` creates or resumes the results folder.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
 - `progress_journal.py` stores the results, and `tallies.py` counts them.
+- `auto_shrink.py`, `compare/`, `bisection/night.py` and `experiments.py` follow the last run.
 
 A run that passed or has a failure is never retried. Only a run with an infrastructure error may be.
 """
@@ -25,18 +26,24 @@ from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
 from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
+from splitbrain.harness.campaigns.bisection.night import NightBisections
+from splitbrain.harness.campaigns.bisection.slowdown_runner import make_comparison_plan
 from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.compare.paired_runs import (
     ComparisonSpec,
     compare_builds,
     parse_performance_limits,
-    should_alternate_load_between_builds,
     validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
-from splitbrain.harness.campaigns.experiments import add_violations_of_experiments, run_experiments_on_new_failures
+from splitbrain.harness.campaigns.experiments import (
+    add_violations_of_experiments,
+    compute_reserved_seconds,
+    compute_total_budget_seconds,
+    run_experiments_on_new_failures,
+)
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
@@ -69,8 +76,12 @@ def run_campaign(
     fresh: bool = False,
     pool: WorkerPool | None = None,
     with_experiments: bool = True,
+    max_jobs: int = 0,
+    has_workers: bool = False,
 ) -> CampaignReport:
     """Runs the remaining jobs of a campaign, within its budget.
+
+    `max_jobs` limits the parallel runs on this machine. With 0, their use of it decides.
 
     Raises:
         UsageError: A run's settings are invalid, its build does not exist, or the campaign is already running.
@@ -91,22 +102,27 @@ def run_campaign(
         cells = expand_campaign(campaign, file, campaign.name)
     require_writable_results_dir(out)
     if pool is None:
-        progress.print_message(f"planning for {describe_machine_limits()}")
-        pool = LocalProcessPool(parse_duration_seconds(campaign.timeout, "timeout"))
+        if not max_jobs:
+            progress.print_message(f"planning for {describe_machine_limits()}")
+        pool = LocalProcessPool(parse_duration_seconds(campaign.timeout, "timeout"), max_jobs=max_jobs)
     try:
         with contextlib.ExitStack() as locks:
             folder, metadata = create_or_resume_campaign_folder(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
-            dispatcher = JobDispatcher(campaign, folder, metadata, pool, progress, with_experiments=with_experiments)
+            bisections = None
+            if campaign.bisect:
+                bisections = NightBisections(folder, metadata, progress, max_jobs=max_jobs, has_workers=has_workers)
+            dispatcher = JobDispatcher(
+                campaign, folder, metadata, pool, progress, with_experiments=with_experiments, bisections=bisections
+            )
             report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
             runs_ended = time.monotonic()
             if report.ended:
                 shrink_new_failures(report, progress)
                 report = _run_comparisons(report, progress)
-            # This comes last, because it may leave threads behind, and the steps above fork.
-            if report.ended and with_experiments:
-                run_experiments_on_new_failures(report, progress, time.monotonic() - runs_ended)
+            if report.ended:
+                _explain_failures(report, bisections, progress, runs_ended, with_experiments=with_experiments)
             report = add_violations_of_experiments(report)
             for warning in find_typos_in_conditions(report.known, report.gather_observations()):
                 progress.print_message(warning)
@@ -117,6 +133,28 @@ def run_campaign(
         message = f"cannot write the campaign's results below {out}: {error.strerror or error}"
         raise ResultsWriteError(message) from error
     return report
+
+
+def _explain_failures(
+    report: CampaignReport,
+    bisections: NightBisections | None,
+    progress: ProgressReporter,
+    runs_ended: float,
+    *,
+    with_experiments: bool,
+) -> None:
+    """Bisections and experiments share what is left of the budget. Each may use half, and what the other leaves."""
+    budget_seconds = compute_total_budget_seconds(report)
+    # Without a budget, the time for the two does not depend on how long shrinking and comparisons have taken.
+    started = runs_ended if report.metadata.budget_seconds else time.monotonic()
+    if bisections:
+        seconds = budget_seconds - report.results.elapsed_seconds - (time.monotonic() - started)
+        if with_experiments:
+            seconds -= min(seconds / 2, compute_reserved_seconds(report.results, report.known, budget_seconds))
+        bisections.run_all(report, seconds)
+    # This comes last, because it may leave threads behind, and all other steps fork.
+    if with_experiments:
+        run_experiments_on_new_failures(report, progress, time.monotonic() - started)
 
 
 def _warn_about_referenced_files(campaign: Campaign, file: Path, progress: ProgressReporter) -> None:
@@ -153,8 +191,7 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
 
 def _build_comparison_spec(cell: Cell, folder: Path) -> ComparisonSpec:
     """Returns the settings for comparing the build under test with the baseline build named in `cell.against`."""
-    rate = 0.0 if should_alternate_load_between_builds(cell.plan) else cell.plan.rate
-    plan = replace(cell.plan, seconds=0.0, rate=rate, block=1, out=str(folder / COMPARISONS_FOLDER))
+    plan = replace(make_comparison_plan(cell.plan), out=str(folder / COMPARISONS_FOLDER))
     return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_performance_limits(cell.limit))
 
 

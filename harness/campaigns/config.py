@@ -98,7 +98,8 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     timeout: str = ""  # A run is killed after this duration. By default, the timeout depends on the run's length.
     stop_after: NonNegativeInt = 0  # The campaign stops after this many violations in total. 0 means no limit.
     keep: Retention = Retention()
-    tolerate: NonNegativeInt | str | None = None  # runs without a verdict; see `tolerance.py`
+    tolerate: NonNegativeInt | str | None = None  # runs without a verdict; see `harness/runner/classification.py`
+    bisect: bool = True  # whether a night looks for the commits of its failures and slowdowns
 
 
 def parse_duration_seconds(text: str, option: str) -> float:

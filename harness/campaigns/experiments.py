@@ -63,18 +63,20 @@ def _compute_reserved_seconds(
     return max(min(share_seconds, wanted_seconds), min(share_seconds, MIN_RESERVE_FACTOR * feasible[0]) + run_seconds)
 
 
+def compute_total_budget_seconds(report: CampaignReport) -> float:
+    """A campaign without a time budget goes on for at most half as long as its runs took."""
+    return report.metadata.budget_seconds or report.results.elapsed_seconds / (1 - EXPERIMENT_BUDGET_SHARE)
+
+
 def run_experiments_on_new_failures(
     report: CampaignReport, progress: ProgressReporter, seconds_since_runs: float = 0.0
 ) -> None:
     """Ctrl-C stops the experiments, but not the campaign. A campaign that was killed continues them when it resumes."""
     results = report.results
     subjects = _select_subjects(results, report.known)
-    budget_seconds = report.metadata.budget_seconds or results.elapsed_seconds / (1 - EXPERIMENT_BUDGET_SHARE)
     earlier_experiments = filter(None, (read_experiment(subject.run) for subject in subjects))
     spent_seconds = results.elapsed_seconds + sum(experiment.wall_seconds for experiment in earlier_experiments)
-    if report.metadata.budget_seconds:
-        spent_seconds += seconds_since_runs
-    deadline = time.monotonic() + budget_seconds - spent_seconds
+    deadline = time.monotonic() + compute_total_budget_seconds(report) - spent_seconds - seconds_since_runs
     try:
         subjects = [subject for subject in subjects if not subject.is_known or _estimate_seconds(results, subject)]
         for index, subject in enumerate(subjects):

@@ -12,6 +12,7 @@ from statistics import median_low
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.auto_shrink import estimate_shrink_seconds
+from splitbrain.harness.campaigns.bisection.night import NightBisections
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
@@ -43,7 +44,7 @@ CAMPAIGN_INTERRUPTED_MESSAGE = (
 )
 RECENT_JOBS = 5
 COMPARISON_SECONDS = 600  # twelve pairs of runs of a slow store
-MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking and comparisons
+MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking, comparisons and bisections
 
 
 class JobDispatcher:
@@ -58,6 +59,7 @@ class JobDispatcher:
         progress: ProgressReporter,
         *,
         with_experiments: bool = True,
+        bisections: NightBisections | None = None,
     ) -> None:
         self.fatal_error: str | None = None
         self._campaign = campaign
@@ -66,6 +68,7 @@ class JobDispatcher:
         self._pool = pool
         self._progress = progress
         self._with_experiments = with_experiments
+        self._bisections = bisections
         self._results = CampaignResults(metadata.cells, folder)
         self._scheduler = Scheduler(
             metadata.cells,
@@ -158,6 +161,9 @@ class JobDispatcher:
         comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
         shrink_seconds = estimate_shrink_seconds(results, self._marks, results.run_count)
         reserved += min(comparison_seconds + shrink_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
+        if self._bisections and budget_seconds and not self._lacks_least_runs():
+            wanted_seconds = reserved + self._bisections.estimate_seconds(results, self._marks)
+            reserved = max(reserved, min(wanted_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds))
         return bool(
             (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)
@@ -183,6 +189,12 @@ class JobDispatcher:
         for index in self._scheduler.find_stopped_cells():
             cell = self._metadata.cells[index]
             yield f"further runs of {cell.label}: violations reached enough = {cell.max_violations}"
+
+    def _lacks_least_runs(self) -> bool:
+        """All runs of a regression are its least. A cell without any run could change the campaign's outcome."""
+        cells, tallies = self._metadata.cells, self._results.tallies
+        unfinished = self._scheduler.find_unfinished_cells()
+        return any(tallies[index].run_count < max(1, cells[index].min_runs) for index in unfinished)
 
     def _estimate_next_run_seconds(self) -> float:
         """Returns 0 while a cell lacks its least number of runs, which matter more than ending in time."""

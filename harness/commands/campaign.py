@@ -12,11 +12,12 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.analysis.outages import OUTAGE_PREFIX
+from splitbrain.harness.campaigns.bisection.record import Bisection, read_bisections
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.executors.dask import DaskPool
-from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
+from splitbrain.harness.campaigns.executors.local_process_pool import WorkerPool
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
@@ -47,7 +48,8 @@ MAX_REASONS = 5
 HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as listed in a TOML file.
 
 Failures with the same cause form one group, with a minimal example. Mark groups as known with `splitbrain triage`, so
-that only new failures make the campaign fail. After Ctrl-C or a crash, the same command resumes the campaign.
+that only new failures make the campaign fail. If the store has a repository, the campaign bisects them. After Ctrl-C or
+a crash, the same command resumes the campaign.
 
 The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. The index.html in its parent folder lists
 all runs.
@@ -120,12 +122,18 @@ def run_test_campaign(
         if workers:
             pool = DaskPool(workers, results_folder, progress.print_message, timeout_seconds)
             cleanup.callback(pool.close)
-        elif jobs:
-            pool = LocalProcessPool(timeout_seconds, max_jobs=jobs)
         # Experiments run on this machine, which is not meant to run the stores if there are workers.
         with_experiments = not (skip_experiments or workers)
         report = run_campaign(
-            campaign, file, results_folder, progress, fresh=fresh, pool=pool, with_experiments=with_experiments
+            campaign,
+            file,
+            results_folder,
+            progress,
+            fresh=fresh,
+            pool=pool,
+            with_experiments=with_experiments,
+            max_jobs=jobs or 0,
+            has_workers=bool(workers),
         )
     groups = summarize_failure_groups(report)
     outcome = report.outcome
@@ -165,6 +173,7 @@ def _print_campaign_json(
             "not_run": report.not_run,
             "runs": report.results.records,
             "compared": report.compared,
+            "bisections": read_bisections(report.folder),
             "store": uploaded_to,
         }
     )
@@ -182,6 +191,8 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
+    for bisection in read_bisections(report.folder):
+        print_lines_with_label("bisected", *_describe_bisection(bisection, groups))
     print_lines_with_label("not run", *report.not_run)
     coverage_maps = sum_fault_coverage_by_store(report.results)
     print_lines_with_label(
@@ -202,6 +213,13 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
     print_lines_with_label("page", str(report.folder / "index.html"))
     print_lines_with_label("summary", str(report.folder / "summary.md"))
     print_lines_with_label("all runs", str(report.folder.parent / "index.html"))
+
+
+def _describe_bisection(bisection: Bisection, groups: list[GroupSummary]) -> list[str]:
+    lines = [f"{bisection.name}: {bisection.describe()}"]
+    if others := sorted(set(bisection.other_failures).difference(*(group.all_signatures for group in groups))):
+        lines.append(f"some of its runs also had a violation: {', '.join(others)}")
+    return [*lines, bisection.command] if bisection.command else lines
 
 
 def _list_runs_without_verdict(report: CampaignReport) -> list[str]:

@@ -115,7 +115,7 @@ def validate_build_for_simulator(build: str) -> None:
     if kind == "bug":
         require_known_name("bug", name, BUGS)
     elif kind == "git" and name:
-        _project_repository().resolve_commit(name)
+        open_project_repository().resolve_commit(name)
     elif build != CURRENT.name:
         raise UsageError(
             f"simulated time takes the builds current, bug:<name> and git:<rev>; {build} needs another --cluster"
@@ -164,7 +164,7 @@ def build_node_launch_settings(build_name: str, settings: Mapping[str, Any]) -> 
     }
 
 
-def _project_repository() -> Repository:
+def open_project_repository() -> Repository:
     """Returns Splitbrain's own git repository.
 
     Its top level must be Splitbrain's own folder. If Splitbrain is installed inside a user's project, git would
@@ -226,7 +226,7 @@ def _resolve_image_build(build_name: str, tag: str, cluster: str) -> NodeBuild:
 
 
 def _resolve_git_build(build_name: str, revision: str) -> NodeBuild:
-    repository = _project_repository()
+    repository = open_project_repository()
     commit = repository.resolve_commit(revision)
     folders = repository.run_git("ls-tree", "--name-only", commit, "--", *NODE_FOLDERS).stdout.split()
     if "raftnode" not in folders:
@@ -313,15 +313,10 @@ def read_git_revision_and_dirty_flag() -> dict[str, Any]:
 
     Both values are None if the sources are not a git clone, or git is not installed.
     """
-    if shutil.which("git") is None or _project_repository().explain_missing_clone():
+    if shutil.which("git") is None or open_project_repository().explain_missing_clone():
         return {"revision": None, "dirty": None}
-    state = _project_repository().describe_working_tree(NODE_FOLDERS)
+    state = open_project_repository().describe_working_tree(NODE_FOLDERS)
     return {"revision": state.get("revision"), "dirty": state.get("dirty")}
-
-
-def list_commits_changing_raftnode(good: str, bad: str) -> list[tuple[str, str]]:
-    """Lists the commits between two revisions that change the Raft node's code. See `Repository.list_commits`."""
-    return _project_repository().list_commits(good, bad, NODE_FOLDERS)
 
 
 def _unpack_commit(commit: str, paths: list[str], folder: Path) -> None:
@@ -330,7 +325,7 @@ def _unpack_commit(commit: str, paths: list[str], folder: Path) -> None:
         folder.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as temporary_folder:
             archive, unpacked = Path(temporary_folder, "packed.zip"), Path(temporary_folder, "unpacked")
-            _project_repository().run_git("archive", f"--output={archive}", commit, "--", *paths)
+            open_project_repository().run_git("archive", f"--output={archive}", commit, "--", *paths)
             shutil.unpack_archive(archive, unpacked)
             rename_folder_unless_exists(unpacked, folder)
     except OSError as error:

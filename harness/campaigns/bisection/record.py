@@ -8,11 +8,13 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_count
 
 BISECTIONS_FILE = "bisections.json"
-SHORT_HASH_LENGTH = 12
+BISECTIONS_FOLDER = "bisected"  # in a night's folder, for their scenarios and runs
 
 
 class BisectionState(StrEnum):
@@ -32,11 +34,23 @@ class Suspect(msgspec.Struct, frozen=True):
         return f"{self.commit[:SHORT_HASH_LENGTH]} ({self.subject})"
 
 
+class CommitEvidence(msgspec.Struct, omit_defaults=True):
+    """What the runs of one commit have shown so far."""
+
+    commit: str
+    subject: str
+    failures: int = 0
+    passes: int = 0
+    unjudged: int = 0  # runs or pairs that could not start, or in which another failure may have hidden this one
+    skip_reason: str = ""  # why it gets no further runs
+    log_ratios: dict[str, list[float]] = {}  # by figure, for each pair: how much worse it was than the good end
+
+
 class Bisection(msgspec.Struct, frozen=True):
     """The search for the first commit with a failure, or for the first one that exceeds a limit."""
 
     state: BisectionState
-    combination: str  # the label of the cell
+    combination: str  # as in the history
     signature: str = ""  # of the failure, as in its group
     limit: str = ""  # for a slowdown, such as "p50=10%"
     reason: str = ""  # why it is impossible, or why it is unfinished
@@ -46,12 +60,28 @@ class Bisection(msgspec.Struct, frozen=True):
     # cannot be tested.
     suspects: tuple[Suspect, ...] = ()
     runs: int = 0  # in all nights
-    command: str = ""  # bisects the range by hand
+    command: str = ""  # goes on by hand, or else starts the next night
+    other_failures: tuple[str, ...] = ()  # the signatures of further violations in its runs, on any commit
+    status: GroupStatus | None = None  # of the failure, when its bisection began
+    # The rest lets the next night go on.
+    commits: tuple[CommitEvidence, ...] = ()  # the good end first
+    scenario: str = ""  # the file that is replayed, relative to the night's folder; without one, seeds are fresh
+    is_unexplained: bool = False
+    rate: float = 1.0  # of the failure in the campaign's own runs
+
+    @property
+    def name(self) -> str:
+        return self.signature or f"the slowdown beyond {self.limit}"
 
     @property
     def culprit(self) -> Suspect | None:
         """The first bad commit, if the search has found it and ruled out all others."""
         return self.suspects[0] if self.state == BisectionState.FOUND and len(self.suspects) == 1 else None
+
+    @property
+    def may_fail_anywhere(self) -> bool:
+        """Whether good commits have the failure too, only less often. A busy machine can cause an unexplained one."""
+        return self.status == GroupStatus.RISEN or self.is_unexplained
 
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure or the limit."""
@@ -60,17 +90,19 @@ class Bisection(msgspec.Struct, frozen=True):
         if self.state == BisectionState.IMPOSSIBLE:
             return f"not bisected: {self.reason}"
         if self.state == BisectionState.OLDER:
-            return f"older than these commits: the good end of {commit_range} has it too"
+            extent = "as often" if self.may_fail_anywhere else "too"
+            return f"older than these commits: the good end of {commit_range} has it {extent}"
         if not self.suspects:
             return f"bisection of {commit_range} unfinished after {runs}: {self.reason}"
         first = self.suspects[0]
         if self.state == BisectionState.UNFINISHED:
             suspect = f"the suspect is {first.label}, with {format_probability(first.probability)}"
             return f"bisection of {commit_range} unfinished after {runs}: {suspect}; {self.reason}"
+        since = "more frequent since" if self.may_fail_anywhere else "since"
         if self.culprit:
-            return f"since {first.label}, with a probability of {format_probability(first.probability)} after {runs}"
+            return f"{since} {first.label}, with a probability of {format_probability(first.probability)} after {runs}"
         others = ", ".join(suspect.commit[:SHORT_HASH_LENGTH] for suspect in self.suspects[1:])
-        return f"since {first.label} or one of these, which no run can rule out: {others}"
+        return f"{since} {first.label} or one of these, which no run can rule out: {others}"
 
 
 def format_probability(probability: float) -> str:

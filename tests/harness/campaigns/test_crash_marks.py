@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.compare.violations import BuildFailures, Excess
 from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test

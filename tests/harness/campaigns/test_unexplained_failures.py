@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec, choose_seeds
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict

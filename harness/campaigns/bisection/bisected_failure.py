@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.signatures import drop_offsets
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
@@ -39,6 +40,14 @@ class BisectedFailure:
         others = [run for run in runs if not self._is_among(run.findings)]
         return len(runs) - len(others), sum(_is_complete(run) and not self._is_among(run.symptoms) for run in others)
 
+    def find_time_ns(self, run: RunResult) -> int | None:
+        """Returns when a run first showed the failure, or None if it did not."""
+        return min((get_time_ns(each) for each in run.findings if self._is_among([each])), default=None)
+
+    def list_other_violations(self, run: RunResult) -> list[str]:
+        others = (each for each in run.findings if each.is_store_failure and not self._is_among([each]))
+        return [identify(finding).signature for finding in others]
+
     def adopt_related_form(self, bad_runs: Sequence[RunResult], good_runs: Sequence[RunResult]) -> bool:
         """Switches to the commonest related form that only the bad revision has. Returns whether there is one."""
         of_good = {identify(finding).signature for run in good_runs for finding in run.findings}
@@ -52,8 +61,9 @@ class BisectedFailure:
         return bool(candidates)
 
     def _is_among(self, findings: Iterable[Finding]) -> bool:
-        seen = (identify(finding) for finding in findings if finding.is_store_failure)
-        return any(map(self._is_same, seen))
+        is_unexplained = self.failure.is_unexplained
+        counted = (each for each in findings if each.is_store_failure or (is_unexplained and each.is_failure))
+        return any(self._is_same(identify(finding)) for finding in counted)
 
     def _is_same(self, seen: Failure) -> bool:
         own, other = (Failure(drop_offsets(each.signature)) for each in (self.failure, seen))
@@ -63,6 +73,8 @@ class BisectedFailure:
 
 def _is_complete(run: RunResult) -> bool:
     """A short scenario is often inconclusive just because it tests little. An unexplained failure may hide one."""
+    if run.operations.get("ok") == 0:  # A revision that serves nothing cannot show a wrong response.
+        return False
     if run.outcome != Outcome.VIOLATION:
         return run.outcome != Outcome.INFRASTRUCTURE and not classify_run(run).has_failure
     if run.observation:

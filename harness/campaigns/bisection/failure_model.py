@@ -1,0 +1,103 @@
+"""Estimates which commit introduced a failure that occurs in only some of the runs.
+
+A failing run proves that the tested commit is bad. A passing run proves nothing, but makes it more likely that the
+commit is good. How much more likely depends on the failure rate, which is estimated along the way.
+
+So each commit has a probability of being the first bad one, which Bayes' rule updates after every run. The next run
+tests the commit with the highest expected information gain. Runs that are still under way count with their likelier
+result meanwhile, so that parallel runs do not all ask the same question.
+
+If good commits have the failure too, a failing run proves nothing either. The model then has two rates, and looks for
+the commit from which the higher one holds. A *case* is one pair of rates.
+
+R. Waeber, P. Frazier and S. Henderson describe a similar method in "Bisection search with noisy responses" (2013).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+from numpy.typing import NDArray
+from scipy import special
+
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence
+from splitbrain.harness.campaigns.bisection.search import Probabilities, normalize, sum_log_likelihoods
+
+# The candidates for the share of a bad commit's runs that fail. All have the same prior probability.
+FAILURE_RATES = np.geomspace(0.005, 1.0, 50)
+# The prior probability that each bad commit has a rate of its own, as when other changes make the failure rarer.
+VARYING_RATE_PRIOR = 0.1
+NEVER = 1e-9
+# If good commits fail too: their rate, as a share of that of bad commits. A campaign reports a rise above threefold.
+BACKGROUND_SHARES = (0.01, 0.05, 0.12, 0.22, 0.35)
+
+Counts = NDArray[np.int64]  # for each commit: its failures and its passes
+
+
+class FailureModel:
+    def __init__(self, commit_count: int, older_prior: float, *, may_fail_anywhere: bool) -> None:
+        """`older_prior` is the probability that the good end is bad as well."""
+        self._has_varying_case = not may_fail_anywhere
+        if may_fail_anywhere:
+            self._bad_rates = np.repeat(FAILURE_RATES, len(BACKGROUND_SHARES))
+            self._good_rates = np.outer(FAILURE_RATES, BACKGROUND_SHARES).ravel()
+            case_priors = np.ones(len(self._bad_rates))
+        else:
+            self._bad_rates = FAILURE_RATES
+            self._good_rates = np.full(len(FAILURE_RATES) + 1, NEVER)
+            fixed_priors = np.full(len(FAILURE_RATES), (1 - VARYING_RATE_PRIOR) / len(FAILURE_RATES))
+            case_priors = np.append(fixed_priors, VARYING_RATE_PRIOR)
+        commit_priors = np.append(older_prior, np.full(commit_count - 1, (1 - older_prior) / (commit_count - 1)))
+        self._log_priors = np.log(np.outer(commit_priors, case_priors))
+
+    def compute_probabilities(self, commits: Sequence[CommitEvidence]) -> Probabilities:
+        probabilities: Probabilities = self._compute_joint_posterior(_count_runs(commits)).sum(axis=1)
+        return probabilities
+
+    def choose_commit(self, commits: Sequence[CommitEvidence], pending: Sequence[int], runs: int) -> int:
+        """Returns the commit whose next `runs` reveal the most. Each of the `pending` ones is getting as many."""
+        counts = _count_runs(commits)
+        for index in pending:
+            _, passing = self._predict_passing(counts, runs)
+            failures = int(passing[index].sum() < 1 / 2)
+            counts[index] += (failures, runs - failures)
+        current, passing = self._predict_passing(counts, runs)
+        remaining_entropy = _weigh_entropy(passing) + _weigh_entropy(np.maximum(current - passing, 0))
+        remaining_entropy[[bool(commit.skip_reason) for commit in commits]] = np.inf
+        return int(remaining_entropy.argmin())
+
+    def _predict_passing(self, counts: Counts, runs: int) -> tuple[Probabilities, Probabilities]:
+        """Returns P(commit j is the first bad one), and at [i, j] P(that, and all further runs of commit i pass)."""
+        joint = self._compute_joint_posterior(counts)
+        more_passes = counts + np.array([0, runs])
+        if_bad = np.exp(self._compute_likelihoods_if_bad(more_passes) - self._compute_likelihoods_if_bad(counts))
+        if_good = (1 - self._good_rates) ** runs
+        return joint.sum(axis=1), np.where(np.tri(len(counts), dtype=bool), if_bad @ joint.T, joint @ if_good)
+
+    def _compute_joint_posterior(self, counts: Counts) -> Probabilities:
+        """Entry [i, j] is the probability that commit i is the first bad one, and that case j holds."""
+        if_good = _compute_log_likelihoods(counts, self._good_rates)
+        return normalize(sum_log_likelihoods(if_good, self._compute_likelihoods_if_bad(counts)) + self._log_priors)
+
+    def _compute_likelihoods_if_bad(self, counts: Counts) -> NDArray[np.float64]:
+        """Returns their logarithms, by commit and case. With varying rates, each commit averages over all rates."""
+        by_rate = _compute_log_likelihoods(counts, self._bad_rates)
+        if not self._has_varying_case:
+            return by_rate
+        return np.column_stack([by_rate, np.logaddexp.reduce(by_rate, axis=1) - np.log(len(self._bad_rates))])
+
+
+def _count_runs(commits: Sequence[CommitEvidence]) -> Counts:
+    return np.array([(commit.failures, commit.passes) for commit in commits])
+
+
+def _compute_log_likelihoods(counts: Counts, rates: NDArray[np.float64]) -> NDArray[np.float64]:
+    likelihoods: NDArray[np.float64] = counts @ np.log([rates, np.maximum(1 - rates, NEVER)])
+    return likelihoods
+
+
+def _weigh_entropy(rows: Probabilities) -> NDArray[np.float64]:
+    """Returns the entropy of each row once it is normalized, times its sum."""
+    weighted: NDArray[np.float64] = special.entr(rows).sum(axis=1) - special.entr(rows.sum(axis=1))
+    return weighted

@@ -1,0 +1,122 @@
+"""Searches for the commit that introduced a failure, even if the failure occurs in only some of the runs.
+
+Both ends are checked first: the bad one must show the failure, and the good one must have had a run with a verdict.
+From then on `failure_model.py` chooses the commits. It returns to the good end as long as that may be bad too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.failure_model import FailureModel
+from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
+from splitbrain.harness.campaigns.bisection.search import (
+    DEFAULT_ERROR,
+    MAX_UNSTARTED_RUNS,
+    Conclusion,
+    Probabilities,
+    Search,
+)
+from splitbrain.harness.runner.classification import classify_run
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.text import format_count
+
+# Like `MAX_UNSTARTED_RUNS`, for runs that another failure has ended. That one may be intermittent too.
+MAX_HIDDEN_RUNS = 5
+MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
+
+
+class FailureSearchSpec(NamedTuple):
+    error: float = DEFAULT_ERROR
+    batch_size: int = 1  # the runs that a commit gets at a time
+    max_batches_until_failure: int = MAX_BATCHES_UNTIL_FIRST_FAILURE  # on the bad end
+    older_prior: float | None = None  # By default, the good end is as suspect as any other commit.
+    may_fail_anywhere: bool = False
+    may_adopt_related_form: bool = False
+    # The failed and all replays of the scenario before the search. They improve the first estimate of its rate.
+    earlier_recurrence: tuple[int, int] = (0, 0)
+
+
+class FailureSearch(Search):
+    def __init__(
+        self, commits: Sequence[CommitEvidence], target: BisectedFailure, spec: FailureSearchSpec, run_count: int = 0
+    ) -> None:
+        super().__init__(commits, spec.error, run_count)
+        self.target = target
+        self.batch_size = spec.batch_size
+        self._spec = spec
+        self._model = FailureModel(
+            len(commits), spec.older_prior or 1 / len(commits), may_fail_anywhere=spec.may_fail_anywhere
+        )
+        self._runs_of_ends: dict[int, list[RunResult]] = {0: [], self.bad_end: []}  # until the bad end has failed
+
+    def compute_probabilities(self) -> Probabilities:
+        return self._model.compute_probabilities(self.commits)
+
+    def choose_commit(self, pending: Sequence[int] = ()) -> int:
+        """`pending` has the commit of each batch that is under way."""
+        good = self.commits[0]
+        if not (good.failures or good.passes or 0 in pending):
+            return 0
+        if not self.commits[-1].failures:
+            return self.bad_end
+        return self._model.choose_commit(self.commits, pending, self.batch_size)
+
+    def record_runs(self, index: int, runs: Sequence[RunResult]) -> str:
+        """Returns what they have shown."""
+        evidence, had_bad_end_failed = self.commits[index], bool(self.commits[-1].failures)
+        failures, passes = self.target.count_runs(runs)
+        evidence.failures += failures
+        evidence.passes += passes
+        evidence.unjudged += len(runs) - failures - passes
+        self.other_failures.update(*map(self.target.list_other_violations, runs))
+        max_unjudged = MAX_HIDDEN_RUNS if any(classify_run(run).has_failure for run in runs) else MAX_UNSTARTED_RUNS
+        if not (failures or passes) and evidence.unjudged >= max_unjudged * (1 + evidence.failures + evidence.passes):
+            self.skip_commit(index, runs[0].reasons[0])
+        if not had_bad_end_failed and index in self._runs_of_ends:
+            self._runs_of_ends[index] += runs
+            if self.commits[-1].failures:
+                earlier_failures, earlier_runs = self._spec.earlier_recurrence
+                evidence.failures += earlier_failures
+                evidence.passes += earlier_runs - earlier_failures
+            elif self._adopt_related_form():
+                return f"following the related failure {self.target.failure.signature}"
+        if not (failures or passes):
+            return f"no verdict: {runs[0].headline}"
+        return f"fails in {evidence.failures} of {evidence.failures + evidence.passes}"
+
+    @property
+    def is_failure_missing(self) -> bool:
+        """Whether the bad end has had all its tries in vain."""
+        bad = self.commits[-1]
+        return not bad.failures and bad.passes >= self._spec.max_batches_until_failure * self.batch_size
+
+    def conclude(self) -> Conclusion:
+        good, bad = self.commits[0], self.commits[-1]
+        if good.failures and not self._spec.may_fail_anywhere:
+            return Conclusion(BisectionState.OLDER)
+        if good.skip_reason:
+            return self._explain_skipped_end(0)
+        if bad.skip_reason and not bad.failures:
+            return self._explain_skipped_end(self.bad_end)
+        if self.is_failure_missing:
+            runs = f"{format_count(bad.passes, 'run')} of {bad.commit[:SHORT_HASH_LENGTH]}"
+            return Conclusion(BisectionState.IMPOSSIBLE, reason=f"the failure did not occur in {runs}")
+        return self._conclude_from_probabilities(may_finish=bool(bad.failures and (good.passes or good.failures)))
+
+    def _adopt_related_form(self) -> bool:
+        bad, good_runs, bad_runs = self.commits[-1], *self._runs_of_ends.values()
+        is_hopeless = not self.target.is_exact or self.is_failure_missing or bool(bad.skip_reason)
+        if not (self._spec.may_adopt_related_form and is_hopeless and good_runs):
+            return False
+        if not self.target.adopt_related_form(bad_runs, good_runs):
+            return False
+        self.other_failures.discard(self.target.failure.signature)
+        for index, runs in self._runs_of_ends.items():
+            end = self.commits[index]
+            end.failures, end.passes = self.target.count_runs(runs)
+            end.unjudged, end.skip_reason = 0, ""
+        return True

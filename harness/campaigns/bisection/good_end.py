@@ -1,0 +1,63 @@
+"""Chooses the good end of a night's bisection from the builds of earlier nights.
+
+A build without the failure may just have had too few runs. It *counts as good* if chance would seldom have put so many
+of the failures into the later builds' runs. The clean runs of later builds count for it too, since they would be bad if
+it were. If no build gets that far, the oldest clean one is the best guess. The search checks its good end either way.
+
+For a failure that has risen, a build is *clean* if it had less than half of the later builds' rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import groupby
+from typing import NamedTuple
+
+from scipy.special import betainc
+
+from splitbrain.harness.campaigns.sightings import GroupStatus
+
+MAX_CHANCE = 0.1
+
+
+class BuildRuns(NamedTuple):
+    commit: str
+    failed: int
+    judged: int
+
+    def add(self, other: BuildRuns) -> BuildRuns:
+        return BuildRuns(other.commit, self.failed + other.failed, self.judged + other.judged)
+
+
+class GoodEnd(NamedTuple):
+    commit: str
+    counts_as_good: bool
+
+
+NO_RUNS = BuildRuns("", 0, 0)
+
+
+def find_good_end(
+    tonight: BuildRuns, earlier: Iterable[BuildRuns], status: GroupStatus, max_chance: float = MAX_CHANCE
+) -> GoodEnd | None:
+    """`earlier` has one combination's runs in each night, the newest first. Returns None if no build is clean."""
+    bad, clean = tonight, NO_RUNS
+    for commit, nights in groupby((night for night in earlier if night.judged), key=lambda night: night.commit):
+        build = NO_RUNS
+        for night in nights:
+            build = build.add(night)
+        is_rarer = status == GroupStatus.RISEN and 2 * build.failed * bad.judged < bad.failed * build.judged
+        if commit != tonight.commit and (is_rarer or not build.failed):
+            clean = clean.add(build)
+            if _compute_chance(bad, clean) <= max_chance:
+                return GoodEnd(commit, counts_as_good=True)
+        elif status == GroupStatus.BACK and clean.judged:
+            break  # These nights came before the fix.
+        else:
+            bad, clean = bad.add(clean).add(build), NO_RUNS
+    return GoodEnd(clean.commit, counts_as_good=False) if clean.judged else None
+
+
+def _compute_chance(bad: BuildRuns, clean: BuildRuns) -> float:
+    """The binomial test for two rates, which stays fast with millions of simulated runs."""
+    return float(betainc(bad.failed, clean.failed + 1, bad.judged / (bad.judged + clean.judged)))

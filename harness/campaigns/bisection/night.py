@@ -1,0 +1,89 @@
+"""Runs a night's bisections after its comparisons, and says how much of the budget to reserve for them.
+
+They only explain a night: their runs count nowhere else, and nothing that goes wrong here changes its outcome. Each
+gets all the time that is left, since it is better to finish some than to begin all.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Hashable, Sequence
+from pathlib import Path
+
+from splitbrain.harness.campaigns.bisection.night_search import HasTime, NightSearch
+from splitbrain.harness.campaigns.bisection.record import BisectionState, write_bisections
+from splitbrain.harness.campaigns.bisection.subjects import Subject, SubjectFinder, list_triggers
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.util.progress import ProgressReporter
+
+logger = logging.getLogger("splitbrain")
+
+# A long night does not reserve its whole third, which a quick answer would waste.
+RESERVED_RUNS = 200  # enough for a failure in a tenth of the runs
+MIN_RESERVED_SECONDS = 600.0  # Revisions must be built, however short the runs are.
+SLOWDOWN_SECONDS = 1_200.0
+
+
+class NightBisections:
+    def __init__(
+        self, folder: Path, metadata: CampaignMetadata, progress: ProgressReporter, *, max_jobs: int, has_workers: bool
+    ) -> None:
+        self._folder = folder
+        self._metadata = metadata
+        self._progress = progress
+        self._max_jobs = max_jobs
+        self._finder = SubjectFinder(folder, metadata, has_workers=has_workers)
+        self._estimated_run_count = -1
+        self._trigger_keys: Hashable = None
+        self._open_subjects: list[Subject] = []
+
+    def estimate_seconds(self, results: CampaignResults, known: Sequence[KnownFailure]) -> float:
+        """Returns how long the bisections would like to have. A slowdown shows only once the runs are over."""
+        # The dispatcher asks several times a second, but the subjects change only with a further failure.
+        if results.run_count != self._estimated_run_count:
+            self._estimated_run_count = results.run_count
+            try:
+                self._update_subjects(results, known)
+            except Exception:  # The runs must go on.
+                logger.exception("the bisections of %s cannot be planned", self._folder)
+        seconds = SLOWDOWN_SECONDS * sum(map(self._finder.may_bisect_slowdown, self._metadata.cells))
+        for subject in self._open_subjects:
+            tally = results.tallies[subject.cell]
+            seconds += max(MIN_RESERVED_SECONDS, RESERVED_RUNS * tally.wall_seconds / max(1, tally.run_count))
+        return seconds
+
+    def run_all(self, report: CampaignReport, seconds: float) -> None:
+        """Ctrl-C stops the bisections, but not the campaign."""
+        deadline = time.monotonic() + seconds
+        try:
+            comparisons = summarize_comparisons(report.metadata, report.compared)
+            triggers = list_triggers(report.results, report.known)
+            subjects = self._finder.find_subjects(report.results, triggers, comparisons)
+            if searches := [NightSearch(subject, self._folder, self._metadata) for subject in subjects]:
+                self._advance_searches(searches, lambda run_seconds: time.monotonic() + run_seconds < deadline)
+        except KeyboardInterrupt:
+            self._progress.print_message("interrupted: the next night goes on with the bisections")
+        except Exception:  # Nothing may keep the campaign from reporting the failure itself.
+            logger.exception("the bisections of %s have ended with an error", self._folder)
+
+    def _update_subjects(self, results: CampaignResults, known: Sequence[KnownFailure]) -> None:
+        triggers = list_triggers(results, known)
+        keys = frozenset((each.status, bucket.cell, bucket.signature) for each in triggers for bucket in each.buckets)
+        if keys != self._trigger_keys:
+            self._trigger_keys = keys
+            self._open_subjects = [each for each in self._finder.find_subjects(results, triggers) if each.is_open]
+
+    def _advance_searches(self, searches: Sequence[NightSearch], has_time_for: HasTime) -> None:
+        write_bisections(self._folder, [each.bisection for each in searches])
+        for search in searches:
+            if search.bisection.state == BisectionState.UNFINISHED and has_time_for(0):
+                self._progress.print_message(f"bisecting {search.bisection.name}")
+                try:
+                    search.advance(has_time_for, self._max_jobs, self._progress)
+                finally:
+                    write_bisections(self._folder, [each.bisection for each in searches])

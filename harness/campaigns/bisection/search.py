@@ -1,0 +1,129 @@
+"""What the searches for a failure and for a slowdown share: their commits, their suspects, and when they end.
+
+Commit 0 is the *good end*, and the last one the *bad end*. Each commit has a probability of being the first bad one.
+That of commit 0 stands for "no commit of the range is to blame".
+
+No run can tell a skipped commit from the next one, so the two form a *group*. A search ends when one group is likely
+enough.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
+from splitbrain.harness.campaigns.bisection.record import (
+    BisectionState,
+    CommitEvidence,
+    Suspect,
+    format_probability,
+)
+
+Probabilities = NDArray[np.float64]
+
+DEFAULT_ERROR = 0.01
+# A commit is skipped after so many runs that could not start, for each one that could. A busy machine may spoil one.
+MAX_UNSTARTED_RUNS = 2
+
+
+class Conclusion(NamedTuple):
+    state: BisectionState
+    suspects: tuple[Suspect, ...] = ()
+    reason: str = ""  # why the search is impossible
+
+
+class Search(ABC):
+    def __init__(self, commits: Sequence[CommitEvidence], error: float, run_count: int) -> None:
+        """`error` is the accepted probability of naming a wrong commit. The search adds to the `commits`' evidence."""
+        self.commits = commits
+        self.run_count = run_count
+        self.other_failures: set[str] = set()
+        self._error = error
+
+    @abstractmethod
+    def compute_probabilities(self) -> Probabilities:
+        """Returns, for each commit, the probability that it is the first bad one."""
+
+    @abstractmethod
+    def conclude(self) -> Conclusion:
+        """Returns the answer so far."""
+
+    @property
+    def bad_end(self) -> int:
+        return len(self.commits) - 1
+
+    @property
+    def is_finished(self) -> bool:
+        return self.conclude().state != BisectionState.UNFINISHED
+
+    def skip_commit(self, index: int, reason: str) -> None:
+        self.commits[index].skip_reason = reason
+
+    def describe_step(self, index: int, result: str) -> str:
+        """Returns a line with a commit's latest `result`, and with the suspect."""
+        tested = self.commits[index]
+        if tested.skip_reason:
+            result = f"skipped: {tested.skip_reason.splitlines()[0]}"
+        probabilities = self.compute_probabilities()
+        likeliest = self._rank_commits(probabilities)[0]
+        chance = format_probability(probabilities[likeliest])
+        suspect = self._make_suspect(likeliest, probabilities).label if likeliest else "none of these commits"
+        return f"{tested.commit[:SHORT_HASH_LENGTH]} {tested.subject}: {result}; suspect: {suspect}, {chance}"
+
+    def _explain_skipped_end(self, index: int) -> Conclusion:
+        end = self.commits[index]
+        revision = f"the {'bad' if index else 'good'} revision {end.commit[:SHORT_HASH_LENGTH]}"
+        return Conclusion(BisectionState.IMPOSSIBLE, reason=f"{revision} cannot be tested: {end.skip_reason}")
+
+    def _conclude_from_probabilities(self, *, may_finish: bool) -> Conclusion:
+        """Returns `OLDER` if no commit of the range is to blame."""
+        probabilities = self.compute_probabilities()
+        if may_finish and probabilities[0] >= 1 - self._error:
+            return Conclusion(BisectionState.OLDER)
+        ranked = [index for index in self._rank_commits(probabilities) if index]
+        group = max(self._list_groups(), key=lambda group: probabilities[group].sum())
+        is_found = may_finish and probabilities[group].sum() >= 1 - self._error
+        suspects, total = [], 0.0 if is_found else probabilities[0]
+        for index in ranked:
+            if index in group or not is_found:
+                suspects.append(self._make_suspect(index, probabilities))
+                total += probabilities[index]
+                if total >= 1 - self._error:
+                    break
+        return Conclusion(BisectionState.FOUND if is_found else BisectionState.UNFINISHED, tuple(suspects))
+
+    def _list_groups(self) -> list[list[int]]:
+        groups: list[list[int]] = [[]]
+        for index in range(1, len(self.commits)):
+            groups[-1].append(index)
+            if not self.commits[index].skip_reason and index != self.bad_end:
+                groups.append([])
+        return groups
+
+    def _rank_commits(self, probabilities: Probabilities) -> list[int]:
+        """In a tie, a commit that can be tested comes first, since the failure can be seen on it. Then the latest."""
+        return sorted(
+            range(len(self.commits)),
+            key=lambda index: (-round(probabilities[index], 6), bool(self.commits[index].skip_reason), -index),
+        )
+
+    def _make_suspect(self, index: int, probabilities: Probabilities) -> Suspect:
+        return Suspect(self.commits[index].commit, self.commits[index].subject, float(probabilities[index]))
+
+
+def sum_log_likelihoods(if_good: NDArray[np.float64], if_bad: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Takes each commit's log-likelihood on the first axis. Row i of the result is that of "bad from commit i on"."""
+    bad_from_here = np.cumsum(if_bad[::-1], axis=0)[::-1]
+    total: NDArray[np.float64] = bad_from_here + np.cumsum(if_good, axis=0) - if_good
+    return total
+
+
+def normalize(log_weights: NDArray[np.float64]) -> Probabilities:
+    weights: Probabilities = np.exp(log_weights - log_weights.max())
+    weights /= weights.sum()
+    return weights

@@ -1,0 +1,284 @@
+"""Decides what a night bisects, and between which commits. Nothing here runs or writes anything.
+
+A *subject* is a failure that is new, back or risen, a slowdown beyond a limit, or a bisection that an earlier night has
+left unfinished. A failure stays new until it is marked, so its answer is carried from night to night. It is bisected
+again only if it has clearly been gone since, or if it is now back or risen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
+from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
+from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, read_bisections
+from splitbrain.harness.campaigns.bisection.slowdown_search import format_limits
+from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
+from splitbrain.harness.campaigns.compare.metrics import METRICS
+from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
+from splitbrain.harness.campaigns.failure_groups import CampaignSummary, list_earlier_campaign_folders
+from splitbrain.harness.campaigns.history.night_counts import count_combinations
+from splitbrain.harness.campaigns.history.nights import MAX_EARLIER_NIGHTS, read_earlier_nights
+from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.rates import find_rises
+from splitbrain.harness.campaigns.samples import collect_samples
+from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.text import join_with_and
+
+# A rare failure misses many nights by chance, and must not lose its answer each time.
+MAX_CHANCE_OF_ABSENCE = 0.001
+SHALLOW_REASON = (
+    "the clone is shallow; get the whole history with `git fetch --unshallow`, or `fetch-depth: 0` on GitHub"
+)
+WORKERS_REASON = "the runs are made by --workers, but a bisection would run the store on this machine"
+NO_GOOD_BUILD_REASON = "no earlier night has run this combination on an earlier commit that was free of it"
+
+
+class Subject(NamedTuple):
+    bisection: Bisection
+    cell: int
+    source: str = ""  # the path of the run or the scenario to replay
+
+    @property
+    def is_open(self) -> bool:
+        return self.bisection.state == BisectionState.UNFINISHED
+
+
+class Trigger(NamedTuple):
+    """A group of failures that fails the night."""
+
+    status: GroupStatus
+    signatures: list[str]
+    buckets: list[FailureBucket]  # those with that status, the best example's first
+
+
+def list_triggers(results: CampaignResults, known: Sequence[KnownFailure]) -> list[Trigger]:
+    risen = [rise.entry for rise in find_rises(known, collect_samples(results))] if known and results.buckets else []
+    triggers = []
+    for group in results.group_failures():
+        status, best = group.status, group.best_bucket
+        buckets = [bucket for bucket in group.buckets if bucket.status == status]
+        if status == GroupStatus.KNOWN:
+            status = GroupStatus.RISEN
+            buckets = [bucket for bucket in buckets if any(each.find_entries(risen) for each in bucket.examples)]
+        if buckets:
+            buckets.sort(key=lambda bucket: (bucket is not best, -bucket.runs))
+            triggers.append(Trigger(status, group.signatures, buckets))
+    return triggers
+
+
+class SubjectFinder:
+    def __init__(self, folder: Path, metadata: CampaignMetadata, *, has_workers: bool) -> None:
+        self._folder = folder
+        self._metadata = metadata
+        self._has_workers = has_workers
+        self._combinations = name_combinations(metadata.cells)
+        self._histories: dict[str, StoreHistory | None] = {}
+
+    def find_subjects(
+        self, results: CampaignResults, triggers: Sequence[Trigger], comparisons: Sequence[ComparedBuilds] = ()
+    ) -> list[Subject]:
+        """Returns the most frequent first, since they take the fewest runs."""
+        subjects = [subject for subject, folder in self._earlier if folder == self._folder or subject.is_open]
+        tonight = count_combinations(self._metadata, results) if triggers or comparisons else []
+        for trigger in triggers:
+            if not any(each.bisection.signature in trigger.signatures for each in subjects):
+                subjects += filter(None, [self._find_failure_subject(trigger, tonight)])
+        cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)
+        for index, comparison in zip(cells, comparisons, strict=False):
+            if not any(
+                each.bisection.limit and each.bisection.combination == comparison.combination for each in subjects
+            ):
+                subjects += filter(None, [self._find_slowdown_subject(index, comparison, tonight)])
+        return sorted(subjects, key=lambda subject: (not subject.bisection.limit, -subject.bisection.rate))
+
+    def may_bisect_slowdown(self, cell: Cell) -> bool:
+        is_limited = bool(cell.limit) and cell.against.startswith("git:")
+        return is_limited and self._can_run_here(cell) and self._open_history(cell) is not None
+
+    @cached_property
+    def _nights(self) -> list[CampaignSummary]:
+        return list(read_earlier_nights(self._folder, self._metadata.campaign))
+
+    @cached_property
+    def _earlier(self) -> list[tuple[Subject, Path]]:
+        """The latest bisection of each failure and slowdown that has begun. A resumed night has its own."""
+        earlier_folders = list_earlier_campaign_folders(self._folder, self._metadata.campaign)[-MAX_EARLIER_NIGHTS:]
+        latest = {}
+        for folder in (*earlier_folders, self._folder):
+            for bisection in read_bisections(folder):
+                if bisection.commits and bisection.combination in self._combinations:
+                    source = str(folder / bisection.scenario) if bisection.scenario else ""
+                    subject = Subject(bisection, self._combinations.index(bisection.combination), source)
+                    latest[bisection.signature or bisection.combination] = subject, folder
+        return [each for each in latest.values() if self._can_run_here(self._metadata.cells[each[0].cell])]
+
+    def _can_run_here(self, cell: Cell) -> bool:
+        return not self._has_workers or cell.plan.cluster == "sim"
+
+    def _open_history(self, cell: Cell) -> StoreHistory | None:
+        """Returns None unless the cell's build comes from a repository, as an image or a planted bug does not."""
+        plan = cell.plan
+        if plan.build != DEFAULT_BUILD and not plan.build.startswith("git:"):
+            return None
+        if plan.system not in self._histories:
+            try:
+                self._histories[plan.system] = open_store_history(plan, SilentProgress())
+            except (UsageError, ClusterError):
+                self._histories[plan.system] = None  # The runs report what is wrong with the adapter.
+        return self._histories[plan.system]
+
+    def _find_failure_subject(self, trigger: Trigger, tonight: Sequence[CombinationRuns]) -> Subject | None:
+        """Takes the first combination in which the failure can be bisected."""
+        impossible = None
+        for bucket in trigger.buckets:
+            history = self._open_history(self._metadata.cells[bucket.cell])
+            if history is None:
+                continue
+            bisection = Bisection(
+                BisectionState.UNFINISHED,
+                self._combinations[bucket.cell],
+                bucket.signature,
+                status=trigger.status,
+                is_unexplained=bucket.is_unexplained,
+            )
+            try:
+                if answer := self._find_earlier_answer(trigger, tonight):
+                    return answer
+                runs, earlier = self._count_builds(bucket.cell, trigger, history, tonight)
+                good_end = find_good_end(runs, earlier, trigger.status)
+                if good_end is None:
+                    raise UsageError(NO_GOOD_BUILD_REASON)
+                bisection = _add_range(bisection, history, good_end.commit, runs.commit)
+            except (UsageError, ClusterError) as error:
+                impossible = impossible or Subject(_make_impossible(bisection, error), bucket.cell)
+                continue
+            # Replays of one run would not tell the rise from the failure's usual causes.
+            source = "" if trigger.status == GroupStatus.RISEN else _choose_source(bucket)
+            return Subject(replace(bisection, rate=runs.failed / runs.judged), bucket.cell, source)
+        return impossible
+
+    def _find_earlier_answer(self, trigger: Trigger, tonight: Sequence[CombinationRuns]) -> Subject | None:
+        for subject, _ in self._earlier:
+            bisection, history = subject.bisection, self._open_history(self._metadata.cells[subject.cell])
+            is_same = bisection.signature in trigger.signatures and trigger.status in {
+                bisection.status,
+                GroupStatus.NEW,
+            }
+            if not (is_same and history):
+                continue
+            try:
+                runs, earlier = self._count_builds(subject.cell, trigger, history, tonight)
+            except UsageError:
+                return subject
+            gone = find_good_end(runs, earlier, trigger.status, MAX_CHANCE_OF_ABSENCE)
+            if not (gone and gone.counts_as_good and history.is_ancestor(bisection.bad, gone.commit)):
+                return subject
+        return None
+
+    def _count_builds(
+        self, cell_index: int, trigger: Trigger, history: StoreHistory, tonight: Sequence[CombinationRuns]
+    ) -> tuple[BuildRuns, Iterator[BuildRuns]]:
+        """Returns the combination's runs tonight, and those on its ancestors in earlier nights."""
+        combination = self._combinations[cell_index]
+        own = [each for each in tonight if each.combination == combination]
+        runs = max(own, key=lambda each: each.count_failed(trigger.signatures), default=None)
+        bad = self._require_commit(cell_index, history, runs.identity if runs else BuildIdentity())
+        assert runs is not None
+
+        def list_earlier_builds() -> Iterator[BuildRuns]:
+            for night in self._nights:
+                # Then tonight's failure is new by its conditions, and the sightings of that night were other ones.
+                was_known = trigger.status == GroupStatus.NEW and any(
+                    group.status == GroupStatus.KNOWN and group.signature in trigger.signatures
+                    for group in night.groups
+                )
+                for each in night.combinations:
+                    commit = each.identity.commit
+                    is_usable = each.combination == combination and commit and not each.identity.dirty
+                    if is_usable and history.is_ancestor(commit, bad):
+                        failed = 0 if was_known else each.count_failed(trigger.signatures)
+                        yield BuildRuns(commit if history.has_changed(commit, bad) else bad, failed, each.judged)
+
+        # Only an experiment may have met the failure.
+        return BuildRuns(bad, max(1, runs.count_failed(trigger.signatures)), max(1, runs.judged)), list_earlier_builds()
+
+    def _require_commit(self, cell_index: int, history: StoreHistory, identity: BuildIdentity) -> str:
+        """Returns tonight's commit. Raises `UsageError` with the reason if no bisection can end at it."""
+        if not self._can_run_here(self._metadata.cells[cell_index]):
+            raise UsageError(WORKERS_REASON)
+        if not identity.commit:
+            raise UsageError(f"the runs name no commit; is {history.repository.folder} in a git clone?")
+        if identity.dirty:
+            files = history.name_changed_files()
+            such_as = f", such as {join_with_and(files)}" if files else ""
+            raise UsageError(f"the build had uncommitted changes{such_as}; commit them, or let git ignore them")
+        if history.is_shallow():
+            raise UsageError(SHALLOW_REASON)
+        return identity.commit
+
+    def _find_slowdown_subject(
+        self, cell_index: int, comparison: ComparedBuilds, tonight: Sequence[CombinationRuns]
+    ) -> Subject | None:
+        cell, limits = self._metadata.cells[cell_index], select_exceeded_limits(comparison)
+        if not limits or (history := self._open_history(cell)) is None:
+            return None
+        bisection = Bisection(BisectionState.UNFINISHED, comparison.combination, limit=format_limits(limits))
+        identities = (each.identity for each in reversed(tonight) if each.combination == comparison.combination)
+        try:
+            bad = self._require_commit(cell_index, history, comparison.identity or next(identities, BuildIdentity()))
+            if not cell.against.startswith("git:"):
+                raise UsageError(f"`against` is {cell.against}, and not a revision such as git:v1.4")
+            bisection = _add_range(bisection, history, cell.against.removeprefix("git:"), bad)
+        except (UsageError, ClusterError) as error:
+            return Subject(_make_impossible(bisection, error), cell_index)
+        # After a night within its limits, this may be another slowdown.
+        last_night = [self._folder.parent / night.folder for night in self._nights[:1]]
+        for subject, folder in self._earlier:
+            earlier = subject.bisection
+            is_same = (earlier.combination, earlier.good) == (bisection.combination, bisection.good)
+            if is_same and folder in last_night and parse_performance_limits(earlier.limit).items() & limits.items():
+                return subject
+        return Subject(bisection, cell_index)
+
+
+def select_exceeded_limits(comparison: ComparedBuilds) -> dict[str, float]:
+    """Leaves out the limits that are only undecided."""
+    limits, exceeded = parse_performance_limits(comparison.limit), {}
+    for metric in METRICS:
+        ratio = comparison.ratios.get(metric.key)
+        if metric.key in limits and ratio and ratio.low and ratio.high:
+            best_case = 1 / ratio.high if metric.more_is_better else ratio.low
+            if best_case > 1 + limits[metric.key]:
+                exceeded[metric.key] = limits[metric.key]
+    return exceeded
+
+
+def _choose_source(bucket: FailureBucket) -> str:
+    """A minimal scenario has only the first failure of its run."""
+    example = bucket.example
+    return example.scenario if example.scenario and example.is_primary else example.run
+
+
+def _add_range(bisection: Bisection, history: StoreHistory, good: str, bad: str) -> Bisection:
+    commits = history.list_range(good, bad)
+    if len(commits) == 1:
+        raise UsageError(f"no commit since {good} has changed the store")
+    return replace(bisection, good=commits[0].commit, bad=bad, commits=tuple(commits))
+
+
+def _make_impossible(bisection: Bisection, error: Exception) -> Bisection:
+    return replace(bisection, state=BisectionState.IMPOSSIBLE, reason=str(error).partition("\n")[0])
