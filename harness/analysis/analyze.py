@@ -11,7 +11,7 @@ nothing about the store, and only that may be tolerated (`harness/runner/classif
 2. **What worked must work again** (`liveness.py`), for each node, key and kind of operation. The store's time counts
    from each restart or heal, while no other fault is in force, since a store may wait for its peers. An open port shows
    nothing either way. The measure is the store's own earlier share of answers, beyond chance, because stores differ in
-   what they refuse. A conflict, a failed comparison and a redirect are answers.
+   what they refuse. A conflict, a failed comparison and a redirect are answers. One failure hides no other.
 3. **No store is blamed for what it has never done.** The adapter may be wrong about a request that has never succeeded,
    and a node that refuses may be a standby, unless all nodes once served at the same time. Slowness and a missed
    default timeout break no promise. Such failures are unexplained at most. Under a sick leader, only an adapter's

@@ -6,14 +6,28 @@ of final reads, and the time until a restarted node opened its port. Each gives 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
-from splitbrain.harness.analysis.slowdowns import discount_machine, explain_delay, has_stalled, measure_idle_ns
-from splitbrain.harness.analysis.slumps import CHANCE, SUSPICIOUS_CHANCE, Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.analysis.slowdowns import (
+    discount_machine,
+    doubt_delay,
+    explain_delay,
+    has_stalled,
+    measure_idle_ns,
+)
+from splitbrain.harness.analysis.slumps import (
+    CHANCE,
+    SUSPICIOUS_CHANCE,
+    Share,
+    Slump,
+    SlumpDetector,
+    describe_most_frequent_error,
+    is_slowness,
+    may_be_conflicts,
+)
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.record.calm_periods import measure_calm_ns
@@ -34,7 +48,8 @@ class Delay(NamedTuple):
     starting_nodes: tuple[str, ...] = ()  # if it is the time until these had opened their ports
     details: tuple[str, ...] = ()
     excuse: str | None = None  # how the machine explains it
-    doubt: str | None = None  # how it may have contributed
+    doubt: str | None = None  # why the store may be right all the same
+    has_ended: bool = True  # False if the store was not seen to recover
 
     def describe(self) -> str:
         return f"{self.subject} for at least {self.length_ns / SECOND:.1f} s, from {self.start_ns / SECOND:.1f} s on"
@@ -64,8 +79,10 @@ def list_unconfirmed_recoveries(log: RunLog) -> list[FaultRecovery]:
 
 def list_late_recoveries(log: RunLog, slumps: SlumpDetector) -> list[Delay]:
     delays = list(_iter_late_ports(log))
-    for slump in [*slumps.select_judged(slumps.ended), *slumps.list_open_slumps()]:
+    for slump in slumps.select_judged(slumps.ended):
         delays += _iter_late_parts(log, slump)
+    for slump in slumps.list_open_slumps():
+        delays += (delay._replace(has_ended=False) for delay in _iter_late_parts(log, slump))
     if (length_ns := log.recovery.outage_ns.get("reads", 0)) > log.max_outage_ns:
         delays.append(Delay("reads failed", log.recovery.start_ns, length_ns))
     return [_add_excuse(log, delay) for delay in delays]
@@ -96,9 +113,10 @@ def _add_excuse(log: RunLog, delay: Delay) -> Delay:
     if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `fair_share` has judged the machine.
         return delay
     period = delay.start_ns, delay.start_ns + delay.length_ns
-    excuse = explain_delay(log, *period, log.max_outage_ns)
+    if not (excuse := explain_delay(log, *period, log.max_outage_ns)):
+        return delay._replace(doubt=delay.doubt or doubt_delay(log, *period, log.max_outage_ns))
     idle_ns = min((measure_idle_ns(log, node, *period) for node in delay.starting_nodes), default=0)
-    if excuse and idle_ns > log.max_outage_ns and not has_stalled(log):
+    if idle_ns > log.max_outage_ns and not has_stalled(log):
         return delay._replace(doubt=f"{excuse}, although the store was idle for {idle_ns / SECOND:.0f} s of that time")
     return delay._replace(excuse=excuse)
 
@@ -122,12 +140,13 @@ def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
         if is_late and recovery.awaits_ports and find_corrupted_nodes(log, recovery.end.at).isdisjoint(nodes):
             node = nodes[0] if len(nodes) == 1 else ""
             subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
-            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node, tuple(nodes))
+            has_ended = recovery.end.phase == FaultPhase.HEAL_CONFIRMED
+            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node, tuple(nodes), has_ended=has_ended)
 
 
 def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
     """Judges each calm period of a slump by itself. A stray failure near the end does not prolong it."""
-    operations, node = slump.service
+    operations, node = slump.service.operations, slump.service.node
     for index, (period, group) in enumerate(groupby(slump.replies, key=lambda reply: reply.period)):
         replies = list(group)
         has_answered_first = index == 0 and slump.last_answer_ns >= period.start_ns
@@ -138,12 +157,15 @@ def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
         if not late or is_slowness(late):
             continue
         # Without any answer in between, the early failures are evidence too.
-        outage = Share.of([reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns])
-        share, chance = (Share.of(late), CHANCE) if outage.answered else (outage, SUSPICIOUS_CHANCE)
+        outage = [reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns]
+        judged, chance = (late, CHANCE) if Share.of(outage).answered else (outage, SUSPICIOUS_CHANCE)
+        share = Share.of(judged)
+        if may_be_conflicts(judged) and share.answered:
+            continue  # Contention comes and goes with the load, and some requests win.
         if share.fraction < slump.usual.fraction / 2 and share.is_below(slump.usual, chance):
-            subject = f"{operations} failed at {node}" if node else f"{operations} operations failed"
-            error = Counter(reply.error for reply in late if reply.error).most_common(1)[0][0]
-            details = [f"the most frequent error: {error}"]
+            subject = f"{operations} failed at {node}" if node else f"{operations} failed"
+            details = [describe_most_frequent_error(reply.error for reply in late)]
             if replies[-1].error and period.end_ns < NEVER_NS:
                 details.append("it had not ended when the next fault began, so that may be what ended it")
-            yield Delay(subject, start_ns, late[-1].invoked_ns - start_ns, node, details=tuple(details))
+            length_ns, doubt = late[-1].invoked_ns - start_ns, slump.find_doubt(judged, chance)
+            yield Delay(subject, start_ns, length_ns, node, details=tuple(details), doubt=doubt)

@@ -2,7 +2,7 @@
 
 The store gets the *recovery timeout* from each restart or heal, while no other fault is in force, and whether or not a
 port is open (`harness/record/calm_periods.py`). At the end of a run it also gets the overtime, which tells slow
-recovery from none. The first row that applies names the failure, since it explains those below it:
+recovery from none. These are the failures:
 
 | signature | the store |
 |---|---|
@@ -16,21 +16,25 @@ recovery from none. The first row that applies names the failure, since it expla
 | `liveness/recovery/FAULT` | did not undo a fault, such as the removal of a member |
 | `liveness/slow` | recovered, but too late |
 
+One outage shows in several rows, and the first of them names it. Nothing else hides a row, since the user may have
+marked the other failure: a stuck key says nothing about a late restart, nor a slump of updates about a node's reads.
+
 Such a failure is a violation only if there is no *doubt*, and otherwise unexplained. These are doubts:
 
 - The request has never worked, or the adapter raises. The adapter may have a wrong path or password.
 - The store answers, but more slowly. No guarantee limits latency.
+- Its rejections may be conflicts, or its usual share of answers is only presumed.
+- A minority of the nodes is down after exits. The others should serve, unless the store has shards.
 - It has missed only the default timeout, which nobody has promised.
 - This machine has stalled or was busy, but not enough to account for it, or the end of some fault was not confirmed.
 
-Only evidence sets a failure aside: a node has damaged files, its exits keep it down and are reported themselves, or a
-measured stall or load of this machine accounts for the time (`slowdowns.py`). The run then passes with a caveat, or
-misses a pass criterion.
+Only evidence sets a failure aside: a node has damaged files, exits keep that node or a majority down and are reported
+themselves, or a measured stall or load of this machine accounts for the time (`slowdowns.py`). The run then passes with
+a caveat, or misses a pass criterion.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
@@ -38,10 +42,18 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE
 from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
-from splitbrain.harness.analysis.late_recoveries import list_late_recoveries, list_unconfirmed_recoveries
+from splitbrain.harness.analysis.late_recoveries import Delay, list_late_recoveries, list_unconfirmed_recoveries
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
 from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
-from splitbrain.harness.analysis.slumps import KeyStreak, Service, Share, Slump, SlumpDetector, is_slowness
+from splitbrain.harness.analysis.slumps import (
+    KeyStreak,
+    Service,
+    Share,
+    Slump,
+    SlumpDetector,
+    describe_most_frequent_error,
+    is_slowness,
+)
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
@@ -51,7 +63,12 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.answers import has_read_succeeded, is_normal_rejection, list_proving_updates
-from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits, has_fault_in_force
+from splitbrain.harness.record.calm_periods import (
+    find_first_exit_ns,
+    find_nodes_down_by_exits,
+    has_fault_in_force,
+    has_lost_majority,
+)
 from splitbrain.harness.record.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.record.fault_history import describe_fault_with_actual_target, phases_reached_by_each_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
@@ -75,32 +92,50 @@ NO_PROBE = (
 
 def check_liveness(log: RunLog, slumps: SlumpDetector, exited_nodes: Collection[str]) -> list[Finding]:
     """The exits of `exited_nodes` are failures of their own."""
-    if log.ending.interrupted or log.has_node_failure or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
+    if log.ending.interrupted or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
         return []
     if recorded := log.findings_of_checks(Check.LIVENESS):  # Release 1.2 has stored these in place of their facts.
-        return recorded
+        return [] if log.has_node_failure else recorded
+    down = find_nodes_down_by_exits(log).intersection(exited_nodes).union(log.nodes.abandoned)
+    delays = list_late_recoveries(log, slumps)
+    findings = [] if log.has_node_failure else list(_check_early_end(log))
+    # The other nodes may need the abandoned ones, and have not had the whole recovery timeout.
+    if findings or log.has_node_failure or not log.ending.completed or log.nodes.abandoned:
+        delays = [delay for delay in delays if delay.has_ended]
+    else:
+        findings = _check_end(log, slumps, down)
+    return [*findings, *_check_delays(log, [delay for delay in delays if not _is_part_of(delay, findings)], down)]
+
+
+def _check_early_end(log: RunLog) -> Iterator[Finding]:
     if stuck := log.recovery.stuck_step:
-        return [Finding(Outcome.VIOLATION, Check.LIVENESS, stuck[0], evidence=stuck[1])]
-    if failure := log.operations.adapter_failure:
+        yield Finding(Outcome.VIOLATION, Check.LIVENESS, stuck[0], evidence=stuck[1])
+    elif failure := log.operations.adapter_failure:
         workload, f, error = failure
         has_worked = any(each[1:] == (workload, f, "ok") for each in log.operations.completions)
-        return [_make_adapter_finding(f"{f} operations", error, has_worked=has_worked)]
-    # The other nodes may need the abandoned ones, and have not had the whole recovery timeout.
-    if not log.ending.completed or log.nodes.abandoned:
-        return []
-    down = find_nodes_down_by_exits(log).intersection(exited_nodes)
-    for findings in (
-        _check_final_reads(log, slumps, down),
-        _check_final_updates(log),
-        _check_slumps(log, slumps, down),
-        _check_stuck_keys(log, slumps),
-        _check_members(log, down),
-        _check_heals(log, down),
-        _check_delays(log, slumps, down),
-    ):
-        if found := list(findings):
-            return found
-    return []
+        yield _make_adapter_finding(f"{f} operations", error, has_worked=has_worked)
+
+
+def _check_end(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> list[Finding]:
+    """Returns the findings on what never came back."""
+    findings = list(_check_final_reads(log, slumps, down))
+    if any(finding.is_failure for finding in findings):
+        return findings
+    updates = list(_check_final_updates(log))
+    lasting = _list_lasting_slumps(log, slumps, down)
+    keys = [streak for streak in slumps.list_stuck_keys() if _is_proven(log, streak)]
+    findings += updates
+    for is_read in (True,) if updates else (False, True):
+        alike = [slump for slump in lasting if slump.service.is_read == is_read]
+        if alike and not _comes_from_keys(alike, keys):
+            findings += _check_slump(log, _select_cause(log, alike), down)
+            keys = [streak for streak in keys if not _comes_from_slump(log, streak, alike)]
+    if keys and not updates and not has_lost_majority(log, down):
+        findings.append(_judge_stuck_key(log, keys[0], down))
+    findings += _check_members(log, {*down, *(each.node for each in findings if each.rule == "node")})
+    if not any(finding.rule in {"updates", "node", "down"} for finding in findings):  # Membership needs all of these.
+        findings += _check_heals(log, down)
+    return findings
 
 
 def _judge(log: RunLog, rule: str, lines: Sequence[str], doubt: str | None = None, **fields: Any) -> Finding:
@@ -253,44 +288,61 @@ def _doubt_external_cluster(log: RunLog) -> str | None:
     return "an external cluster may be full, or have other users" if is_untouched else None
 
 
-def _check_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
-    lasting = [] if down else [slump for slump in slumps.list_open_slumps() if _has_lasted(log, slump)]
-    of_keys = {at_ns for key in slumps.list_stuck_keys() if _is_proven(log, key) for at_ns, _ in key.failures}
-    failed = [reply.invoked_ns for slump in lasting for reply in slump.replies if reply.error is not None]
-    if sum(at_ns in of_keys for at_ns in failed) >= MIN_LOCAL_SHARE * len(failed):
-        return  # There is no slump, or it comes from stuck keys.
-    for slump in _select_causes(log, lasting):
-        yield from _check_slump(log, slump)
+def _list_lasting_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> list[Slump]:
+    at_others = (slump.without_nodes(down) for slump in slumps.list_open_slumps())
+    return (
+        [] if has_lost_majority(log, down) else [each for each in at_others if each.replies and _has_lasted(log, each)]
+    )
 
 
-def _check_slump(log: RunLog, slump: Slump) -> Iterator[Finding]:
-    (operations, node), start_ns = slump.service, max(slump.replies[0].invoked_ns, log.last_heal_ns)
+def _comes_from_keys(slumps: Sequence[Slump], keys: Sequence[KeyStreak]) -> bool:
+    of_keys = {at_ns for streak in keys for at_ns, _ in streak.failures}
+    failed = [reply.invoked_ns for slump in slumps for reply in slump.replies if reply.error is not None]
+    return sum(at_ns in of_keys for at_ns in failed) >= MIN_LOCAL_SHARE * len(failed)
+
+
+def _comes_from_slump(log: RunLog, streak: KeyStreak, slumps: Sequence[Slump]) -> bool:
+    """Returns whether the updates that have probed a key fared no better at other keys, beyond chance."""
+    since_ns = max(streak.failures[0][0], log.last_heal_ns)
+    return any(
+        not Share(0, len(streak.failures)).is_below(
+            Share.of([reply for reply in slump.replies if reply.invoked_ns >= since_ns])
+        )
+        for slump in slumps
+        if slump.service.workload == streak.workload and _is_plain_update(slump.service)
+    )
+
+
+def _check_slump(log: RunLog, slump: Slump, down: Collection[str]) -> Iterator[Finding]:
+    operations, node = slump.service.operations, slump.service.node
+    start_ns = max(slump.replies[0].invoked_ns, log.last_heal_ns)
     replies = [reply for reply in slump.replies if reply.invoked_ns >= start_ns]
     share, end_ns = Share.of(replies), replies[-1].invoked_ns
     is_only_slower = is_slowness(replies)
     if _is_set_aside(log, start_ns):
         return
-    if is_only_slower and (excuse := explain_timeouts(log, start_ns, end_ns)):
+    # A store that was never seen to do better may have had a busy machine all along.
+    if is_only_slower and (excuse := explain_timeouts(log, start_ns if slump.usual == slump.seen else 0, end_ns)):
         evidence = f"required as many as before, observed {share.answered} of {share.total}; {excuse}"
         yield Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=f"{operations} in time", evidence=evidence)
         return
-    error = Counter(reply.error for reply in replies if reply.error).most_common(1)[0][0]
     count = f"{share.answered} of {share.total} {operations}"
     lines = [
-        f"{_describe_end(log)}, {f'{node} answered {count}' if node else f'{count} operations were answered'}",
-        f"before, {slump.usual.answered} of {slump.usual.total} were{', and all nodes served at once' if node else ''}",
-        f"the most frequent error: {error}",
+        f"{_describe_end(log)}, {f'{node} answered {count}' if node else f'{count} were answered'}",
+        f"before, {slump.seen.answered} of {slump.seen.total} were{', and all nodes served at once' if node else ''}",
+        describe_most_frequent_error(reply.error for reply in replies),
         _describe_duration(log, start_ns, end_ns),
     ]
-    doubt = "the store may only have become slower" if is_only_slower else _doubt_failures(log, start_ns, end_ns)
-    rule, part = ("node", operations) if node else ("operation", operations.partition(" ")[2])
-    yield _judge(log, rule, lines, doubt, part=part, node=node, window_ns=(max(0, slump.last_answer_ns), end_ns))
+    doubt = "the store may only have become slower" if is_only_slower else slump.find_doubt(replies)
+    doubt = doubt or _doubt_failures(log, start_ns, end_ns, down)
+    rule, window_ns = "node" if node else "operation", (max(0, slump.last_answer_ns), end_ns)
+    yield _judge(log, rule, lines, doubt, part=slump.service.kind, node=node, window_ns=window_ns)
 
 
-def _select_causes(log: RunLog, slumps: Sequence[Slump]) -> list[Slump]:
+def _select_cause(log: RunLog, slumps: Sequence[Slump]) -> Slump:
     """A sick node drags down the kinds of operation, and the reverse. Where the failures happened tells which it is.
 
-    Of the kinds, it returns a read and an update, the plainest first. So the mark of a lesser failure hides no worse.
+    Of the kinds, it returns the plainest. So the mark of a lesser failure hides no worse.
     """
     of_kinds = [slump for slump in slumps if not slump.service.node]
     sick_nodes = {slump.service.node for slump in slumps} - {""}
@@ -298,17 +350,12 @@ def _select_causes(log: RunLog, slumps: Sequence[Slump]) -> list[Slump]:
     is_local = sum(node in sick_nodes for node in places) >= MIN_LOCAL_SHARE * len(places)
     has_healthy_node = not sick_nodes.issuperset(log.plan.topology.client_nodes)
     if not of_kinds or (is_local and has_healthy_node):
-        return [min((each for each in slumps if each.service.node), key=lambda slump: slump.service)]
-    causes: dict[bool, Slump] = {}
-    for slump in sorted(of_kinds, key=lambda slump: (not _is_plain_update(slump.service), slump.service)):
-        workload, _, kind = slump.service.operations.partition(" ")
-        causes.setdefault(kind == "txn reads" or WORKLOADS[workload].is_read(kind, None), slump)
-    return list(causes.values())
+        return min((each for each in slumps if each.service.node), key=lambda slump: slump.service)
+    return min(of_kinds, key=lambda slump: (not _is_plain_update(slump.service), slump.service))
 
 
 def _is_plain_update(service: Service) -> bool:
-    workload, _, kind = service.operations.partition(" ")
-    return kind == WORKLOADS[workload].update
+    return not service.is_read and service.f == WORKLOADS[service.workload].update
 
 
 def _has_lasted(log: RunLog, slump: Slump) -> bool:
@@ -317,7 +364,9 @@ def _has_lasted(log: RunLog, slump: Slump) -> bool:
     return slump.goes_on and late.is_below(slump.usual)
 
 
-def _doubt_failures(log: RunLog, start_ns: int, end_ns: int) -> str | None:
+def _doubt_failures(log: RunLog, start_ns: int, end_ns: int, down: Collection[str]) -> str | None:
+    if down:
+        return f"the other nodes may need {join_with_and(sorted(down))}, which kept exiting"
     failed = [op for op in log.operations.failed if op.at_ns >= start_ns]
     if 2 * sum(bool(op.adapter_error) for op in failed) > len(failed):
         return "the adapter raised programming errors; see the client errors"
@@ -332,23 +381,21 @@ def _is_proven(log: RunLog, streak: KeyStreak) -> bool:
     return has_lasted and not find_corrupted_nodes(log) and not _is_set_aside(log, times_ns[0])
 
 
-def _check_stuck_keys(log: RunLog, slumps: SlumpDetector) -> Iterator[Finding]:
-    for streak in (each for each in slumps.list_stuck_keys() if _is_proven(log, each)):
-        failures = [(at_ns, error) for at_ns, error in streak.failures if at_ns >= log.last_heal_ns]
-        start_ns, end_ns = failures[0][0], failures[-1][0]
-        lines = [
-            f"{_describe_end(log)}, key {streak.key} of {streak.workload} could not be updated",
-            f"its last {len(streak.failures)} updates failed, while {streak.others.answered} of other keys succeeded",
-            f"the most frequent error: {Counter(error for _, error in failures).most_common(1)[0][0]}",
-            _describe_duration(log, start_ns, end_ns),
-        ]
-        doubt = _doubt_failures(log, start_ns, end_ns) if streak.has_worked else "no update of that key has ever worked"
-        yield _judge(log, "key", lines, doubt, key=streak.key, window_ns=(streak.failures[0][0], end_ns))
-        return
+def _judge_stuck_key(log: RunLog, streak: KeyStreak, down: Collection[str]) -> Finding:
+    failures = [(at_ns, error) for at_ns, error in streak.failures if at_ns >= log.last_heal_ns]
+    start_ns, end_ns = failures[0][0], failures[-1][0]
+    lines = [
+        f"{_describe_end(log)}, key {streak.key} of {streak.workload} could not be updated",
+        f"its last {len(streak.failures)} updates failed, while {streak.others.answered} of other keys succeeded",
+        describe_most_frequent_error(error for _, error in failures),
+        _describe_duration(log, start_ns, end_ns),
+    ]
+    doubt = _doubt_failures(log, start_ns, end_ns, down) if streak.has_worked else "no update of it has ever worked"
+    return _judge(log, "key", lines, doubt, key=streak.key, window_ns=(streak.failures[0][0], end_ns))
 
 
-def _check_members(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
-    for node in sorted(set(log.nodes.down) - set(down)):
+def _check_members(log: RunLog, reported_nodes: Collection[str]) -> Iterator[Finding]:
+    for node in sorted(set(log.nodes.down).difference(reported_nodes)):
         lines = [f"{node} is still down at the end of the run"]
         if exit_count := sum(each.event.node == node for each in log.nodes.recorded_exits):
             lines.append(f"it has exited {format_count(exit_count, 'time')}; see its log in nodes/{node}/")
@@ -361,14 +408,15 @@ def _check_members(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
 
 
 def _check_heals(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
-    if down or find_corrupted_nodes(log):  # Every node takes part in a change of members.
+    if find_corrupted_nodes(log):  # Every node takes part in a change of members.
         return
+    exit_ns = find_first_exit_ns(log, down)
     failures = [
         (each.fault, each.reason, f"Splitbrain waited {each.calm_ns / SECOND:.0f} s; {ADVICE_RECOVERY_TIMEOUT}")
         for each in list_unconfirmed_recoveries(log)
-        if not each.awaits_ports and each.fair_share >= MIN_FAIR_HEAL_SHARE
+        if not each.awaits_ports and each.fair_share >= MIN_FAIR_HEAL_SHARE and each.end.at < exit_ns
     ]
-    for step in log.faults.steps:
+    for step in (step for step in log.faults.steps if step.at < exit_ns):
         if step.phase == FaultPhase.HEAL_FAILED and _is_undone_by_store(log, fault := log.fault_by_id(step.fault)):
             failures.append((fault, str(step.evidence.get("reason", "")), "the adapter or the store may be the reason"))
     for fault, *details in failures[:1]:
@@ -384,9 +432,21 @@ def _is_undone_by_store(log: RunLog, fault: Fault) -> bool:
 # --- What came back too late ---
 
 
-def _check_delays(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> Iterator[Finding]:
-    delays = [delay for delay in list_late_recoveries(log, slumps) if not delay.excuse]
-    if not delays or down:
+def _is_part_of(delay: Delay, findings: Sequence[Finding]) -> bool:
+    """Returns whether a delay is only the beginning of an outage that one of these findings reports."""
+    if delay.has_ended:
+        return False
+    if not delay.starting_nodes:
+        return any(finding.rule not in {"down", "restart", "recovery"} for finding in findings)
+    return any(finding.rule in {"reads", "responses"} or finding.node in delay.starting_nodes for finding in findings)
+
+
+def _check_delays(log: RunLog, delays: Sequence[Delay], down: Collection[str]) -> Iterator[Finding]:
+    exit_ns = find_first_exit_ns(log, down)  # From then on, the store may have waited for those nodes.
+    delays = [
+        each for each in delays if not each.excuse and each.start_ns + min(each.length_ns, log.max_outage_ns) < exit_ns
+    ]
+    if not delays:
         return
     delay = max(delays, key=lambda each: each.length_ns)
     is_promised = bool(log.recovery.declared_timeout_seconds) and delay.length_ns > log.max_outage_ns

@@ -44,12 +44,11 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 def _describe_unjudged_slumps(slumps: SlumpDetector) -> Iterator[str]:
     for slump in slumps.list_open_slumps():
-        (operations, node), share = slump.service, Share.of(slump.replies)
-        # After an early fault, the usual share rests on too few requests for any slump to be beyond chance.
-        if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
+        service, share = slump.service, Share.of(slump.replies)
+        if slump.goes_on:
             yield (
-                f"not judged: {share.answered} of the last {share.total} requests were answered ({operations}"
-                f"{f' at {node}' if node else ''}), after {slump.usual.answered} of {slump.usual.total} before"
+                f"not judged: {share.answered} of the last {share.total} {service.operations} were answered"
+                f"{f' at {service.node}' if service.node else ''}, after {slump.seen.answered} of {slump.seen.total}"
             )
     for streak in slumps.list_stuck_keys():
         yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"

@@ -9,7 +9,7 @@ from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.links import MARGIN_NS, RunFacts
 from splitbrain.harness.outcome import Check
-from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits
+from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits, has_lost_majority
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS
 
@@ -38,5 +38,4 @@ def _find_responders(log: RunLog, invocations: set[int]) -> dict[int, str]:
 
 def _find_missing_majority(log: RunLog, findings: Sequence[Finding]) -> frozenset[str]:
     down = find_nodes_down_by_exits(log) & {finding.node for finding in findings if finding.check == Check.EXIT}
-    groups = [role.nodes for role in log.plan.topology.roles]
-    return frozenset(down if any(2 * len(down.intersection(nodes)) >= len(nodes) for nodes in groups) else ())
+    return frozenset(down if has_lost_majority(log, down) else ())

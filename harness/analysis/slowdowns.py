@@ -1,7 +1,12 @@
-"""Decides from measurements whether the machine explains that a store was late."""
+"""Decides from measurements whether the machine explains that a store was late.
+
+Only the load of other processes excuses a store, or one that spins would excuse itself. The load of its own nodes is a
+doubt: on machines of their own, they might have been in time.
+"""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from itertools import pairwise
 from statistics import fmean
 
@@ -20,9 +25,16 @@ def has_stalled(log: RunLog) -> bool:
 
 
 def measure_slowdown(log: RunLog, start_ns: int, end_ns: int) -> float:
-    """Returns how many times longer work took than on an idle machine: with three threads for each core, 3."""
-    loads = [load for at_ns, load in log.machine.loads if start_ns <= at_ns <= end_ns]
-    return max(1.0, fmean(loads or [0]))
+    """Returns how many times longer work took for other processes: with three of their threads for each core, 3."""
+    loads_by_node = defaultdict(list)
+    for each in log.nodes.resource_samples:
+        if "load" in each and start_ns <= each["t"] <= end_ns:
+            loads_by_node[each["node"]].append(each["load"])
+    return max(1.0, _measure_whole_load(log, start_ns, end_ns) - sum(map(fmean, loads_by_node.values())))
+
+
+def _measure_whole_load(log: RunLog, start_ns: int, end_ns: int) -> float:
+    return fmean([load for at_ns, load in log.machine.loads if start_ns <= at_ns <= end_ns] or [0])
 
 
 def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str | None:
@@ -33,6 +45,12 @@ def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> s
     if slowdown > 1 and end_ns - start_ns <= allowed_ns * slowdown:
         return _describe_load(slowdown)
     return None
+
+
+def doubt_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str | None:
+    """Like `explain_delay`, but it counts the load of the nodes too."""
+    load = _measure_whole_load(log, start_ns, end_ns)
+    return f"{_describe_load(load)}, counting the nodes' own" if end_ns - start_ns <= allowed_ns * load else None
 
 
 def discount_machine(log: RunLog, start_ns: int, end_ns: int, length_ns: int) -> float:

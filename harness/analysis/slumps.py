@@ -11,6 +11,9 @@ make up for one failure:
 
 Every failover makes slumps. Only their length tells whether the store is wrong (`liveness.py`).
 
+Chaos may start its faults before a service has shown its usual share. Such a service is *presumed* to answer four
+requests of five. Otherwise a store that breaks at the first fault would set its own standard.
+
 Keys are used only for a while, so a key has no usual share. It is *stuck* if its latest updates have all failed, beyond
 chance, while those of other keys succeeded.
 """
@@ -20,8 +23,8 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
@@ -45,11 +48,24 @@ MAX_SCORE = 15.0
 # All nodes served at the same time once each has answered so many requests, with no refusal in between.
 MIN_JOINT_ANSWERS = 5
 MIN_NODE_SHARE = 0.9  # A node that has always refused some requests, such as those for other shards, may refuse all.
+MIN_BASELINE = 20  # requests before the first fault
 
 
 class Service(NamedTuple):
-    operations: str  # such as "register write"; at a node, "reads" or "updates"
+    is_read: bool
+    workload: str = ""  # and `f`, for a kind of operation
+    f: str = ""
     node: str = ""
+
+    @property
+    def kind(self) -> str:
+        """Such as "write" or "txn reads"; at a node, "reads" or "updates"."""
+        operations = "reads" if self.is_read else "updates"
+        return f"txn {operations}" if self.f == "txn" else self.f or operations
+
+    @property
+    def operations(self) -> str:
+        return self.kind if self.node else f"{self.workload} {self.kind} operations"
 
 
 class Reply(NamedTuple):
@@ -57,6 +73,7 @@ class Reply(NamedTuple):
     period: CalmPeriod
     node: str  # of the last attempt
     error: str | None  # None for an answer
+    may_be_conflict: bool = False
 
     @property
     def is_timeout(self) -> bool:
@@ -84,10 +101,14 @@ class Share(NamedTuple):
         return self if self.total <= MAX_SAMPLE else Share(round(self.fraction * MAX_SAMPLE), MAX_SAMPLE)
 
 
+PRESUMED_SHARE = Share(160, 200)
+
+
 @dataclass
 class Slump:
     service: Service
-    usual: Share
+    usual: Share  # `seen`, or the presumed share
+    seen: Share  # before this slump
     last_answer_ns: int  # the invocation of the last request before it; -1 if there was none
     replies: list[Reply] = field(default_factory=list)
     score: float = 0.0
@@ -102,6 +123,17 @@ class Slump:
     def goes_on(self) -> bool:
         """False after an outage whose end only lacks some more answers."""
         return (self.is_mixed or self.replies[-1].error is not None) and self.is_beyond_chance
+
+    def find_doubt(self, replies: Sequence[Reply], chance: float = CHANCE) -> str | None:
+        """Returns why the failures among these of its replies may be normal for this store."""
+        if may_be_conflicts(replies):
+            return "the rejections may be conflicts; the adapter can mark those with RolledBack or CasMismatch"
+        if self.usual != self.seen and not Share.of(replies).is_below(self.seen, chance):
+            return "the faults began too early to show how many requests it usually answers"
+        return None
+
+    def without_nodes(self, nodes: Collection[str]) -> Slump:
+        return replace(self, replies=[reply for reply in self.replies if reply.node not in nodes])
 
     def add(self, reply: Reply) -> None:
         previous = self.replies[-1] if self.replies else reply
@@ -130,6 +162,12 @@ class KeyStreak:
         return Share(0, len(self.failures)).is_below(self.others, SUSPICIOUS_CHANCE)
 
 
+class _Attempt(NamedTuple):
+    node: str
+    error: str | None  # None if the node has answered
+    may_be_conflict: bool
+
+
 class SlumpDetector:
     """Takes the events of a history in order: while a run is going on, or afterwards."""
 
@@ -139,13 +177,16 @@ class SlumpDetector:
         self._open: dict[Service, Slump] = {}
         self._answered: Counter[Service] = Counter()  # outside of long slumps
         self._failed: Counter[Service] = Counter()
+        self._baselines: dict[Service, Share] = defaultdict(Share)
+        self._answering: set[Service] = set()
+        self._possible_conflicts: Counter[Service] = Counter()
         self._last_answers_ns: dict[Service, int] = {}
         self._invocations: dict[int, Event] = {}
         self._periods: list[CalmPeriod] = []
         self._period_starts_ns: list[int] = []
         self._facts_seen = -1
         self._peers = {node: role.nodes for role in log.plan.topology.roles for node in role.nodes}
-        self._joint_answers: dict[tuple[str, tuple[str, ...]], Counter[str]] = defaultdict(Counter)
+        self._joint_answers: dict[tuple[bool, tuple[str, ...]], Counter[str]] = defaultdict(Counter)
         self._jointly_served: set[Service] = set()
         self._updates: dict[str, Share] = defaultdict(Share)  # by workload
         self._updated_keys: set[tuple[str, str]] = set()
@@ -166,13 +207,7 @@ class SlumpDetector:
         return [streak for streak in self._streaks.values() if len(streak.failures) > 1 and streak.is_stuck]
 
     def select_judged(self, slumps: Iterable[Slump]) -> list[Slump]:
-        """A node may refuse for good, as a follower does, unless all nodes of its role once served at the same time."""
-        return [
-            slump
-            for slump in slumps
-            if not slump.service.node
-            or (slump.service in self._jointly_served and slump.usual.fraction >= MIN_NODE_SHARE)
-        ]
+        return [slump for slump in slumps if self._has_worked(slump)]
 
     def observe(self, event: Event) -> None:
         if event["type"] == "invoke":
@@ -180,38 +215,52 @@ class SlumpDetector:
             return
         if (invocation := self._invocations.pop(event["process"], None)) is None:
             return
-        attempts, error = _list_errors_by_node(event), _find_error(event)
+        attempts, error = _list_attempts(event), _find_error(event)
         has_failed_attempt = error is not None or len(attempts) > 1
-        if has_failed_attempt and not find_corrupted_nodes(self._log, event["t"]).isdisjoint(dict(attempts)):
+        by_node = {attempt.node: attempt for attempt in attempts}
+        if has_failed_attempt and not find_corrupted_nodes(self._log, event["t"]).isdisjoint(by_node):
             return  # A node with damaged files need not serve.
         workload, f = WORKLOADS[event["workload"]], event["f"]
-        operations = "reads" if workload.is_read(f, invocation["value"]) else "updates"
+        is_read = workload.is_read(f, invocation["value"])
         keys = []
-        if operations == "updates" and f in list_proving_updates(workload):
+        if not is_read and f in list_proving_updates(workload):
             keys = [key for step, key, _ in invocation["value"] if step != "r"] if f == "txn" else [event["key"]]
             for key in dict.fromkeys(keys):
                 self._add_update(workload.name, key, invocation["t"], error, is_ok=event["type"] == "ok")
         if invocation.get("final") and (not keys or self._is_stuck(workload.name, keys[0])):
             return  # Final reads and stuck keys have their own rules.
-        self._count_joint_answers(operations, event, attempts)
+        self._count_joint_answers(event, attempts, is_read=is_read)
         if period := self._find_period(invocation["t"], event["t"]):
-            kind = f"{f} {operations}" if f == "txn" else f
-            self._add(Service(f"{workload.name} {kind}"), Reply(invocation["t"], period, attempts[-1][0], error))
-            for node, node_error in dict(attempts).items():
-                self._add(Service(operations, node), Reply(invocation["t"], period, node, node_error))
+            last = attempts[-1]._replace(error=error)
+            self._add(Service(is_read, workload.name, f), Reply(invocation["t"], period, *last))
+            for node, attempt in by_node.items():
+                self._add(Service(is_read, node=node), Reply(invocation["t"], period, *attempt))
+
+    def _has_worked(self, slump: Slump) -> bool:
+        """A node may refuse for good, as a follower does, unless all nodes of its role once served at the same time."""
+        service, seen = slump.service, slump.seen
+        if not service.node:
+            return service in self._answering
+        handled_count = seen.answered + self._possible_conflicts[service]
+        return service in self._jointly_served and handled_count >= MIN_NODE_SHARE * max(1, seen.total)
 
     def _is_stuck(self, workload: str, key: str) -> bool:
         return (workload, key) in self._streaks and self._streaks[workload, key].is_stuck
 
     def _add(self, service: Service, reply: Reply) -> None:
+        if reply.period.start_ns == 0:
+            baseline = self._baselines[service]
+            self._baselines[service] = Share(baseline.answered + (reply.error is None), baseline.total + 1)
+        if reply.error is None:
+            self._answering.add(service)
+        self._possible_conflicts[service] += reply.may_be_conflict
         slump = self._open.get(service)
         if slump is None and reply.error is None:
             self._answered[service] += 1
             self._last_answers_ns[service] = reply.invoked_ns
             return
         if slump is None:
-            usual = Share(self._answered[service], self._answered[service] + self._failed[service])
-            slump = self._open[service] = Slump(service, usual, self._last_answers_ns.get(service, -1))
+            slump = self._open[service] = self._begin_slump(service, reply.period)
         slump.add(reply)
         if slump.score > 0:
             return
@@ -223,6 +272,14 @@ class SlumpDetector:
             self.ended.append(slump)
         else:
             self._failed[service] += share.total - share.answered
+
+    def _begin_slump(self, service: Service, period: CalmPeriod) -> Slump:
+        seen = Share(self._answered[service], self._answered[service] + self._failed[service])
+        baseline = self._baselines[service]
+        has_baseline = baseline.total >= MIN_BASELINE or baseline.is_below(PRESUMED_SHARE, SUSPICIOUS_CHANCE)
+        has_done_better = seen.total >= MIN_BASELINE and seen.fraction >= PRESUMED_SHARE.fraction
+        usual = seen if period.start_ns == 0 or has_baseline or has_done_better else PRESUMED_SHARE
+        return Slump(service, usual, seen, self._last_answers_ns.get(service, -1))
 
     def _add_update(self, workload: str, key: str, invoked_ns: int, error: str | None, *, is_ok: bool) -> None:
         before = self._updates[workload]
@@ -238,18 +295,18 @@ class SlumpDetector:
             other_count = after.total - streak.before.total - len(streak.failures)
             streak.others = Share(after.answered - streak.before.answered, other_count)
 
-    def _count_joint_answers(self, operations: str, event: Event, attempts: Sequence[tuple[str, str | None]]) -> None:
-        for index, (node, error) in enumerate(attempts):
+    def _count_joint_answers(self, event: Event, attempts: Sequence[_Attempt], *, is_read: bool) -> None:
+        for index, (node, error, _) in enumerate(attempts):
             nodes = self._peers.get(node, ())
-            if len(nodes) < 2 or Service(operations, node) in self._jointly_served:
+            if len(nodes) < 2 or Service(is_read, node=node) in self._jointly_served:
                 continue
-            counts = self._joint_answers[operations, nodes]
+            counts = self._joint_answers[is_read, nodes]
             if error is not None or index < len(attempts) - 1:
                 counts.clear()
             elif event["type"] == "ok":
                 counts[node] += 1
                 if all(counts[each] >= MIN_JOINT_ANSWERS for each in nodes):
-                    self._jointly_served.update(Service(operations, each) for each in nodes)
+                    self._jointly_served.update(Service(is_read, node=each) for each in nodes)
 
     def _find_period(self, invoked_ns: int, completed_ns: int) -> CalmPeriod | None:
         if (fact_count := len(self._log.faults.steps) + len(self._log.nodes.recorded_exits)) != self._facts_seen:
@@ -265,6 +322,14 @@ def is_slowness(replies: Sequence[Reply]) -> bool:
     return share.answered > 0 and 2 * sum(reply.is_timeout for reply in replies) > share.total - share.answered
 
 
+def may_be_conflicts(replies: Sequence[Reply]) -> bool:
+    return 2 * sum(reply.may_be_conflict for reply in replies) > sum(reply.error is not None for reply in replies)
+
+
+def describe_most_frequent_error(errors: Iterable[str | None]) -> str:
+    return f"the most frequent error: {Counter(error for error in errors if error is not None).most_common(1)[0][0]}"
+
+
 def _find_error(completion: Event) -> str | None:
     if completion["type"] == "ok":
         return None
@@ -273,10 +338,10 @@ def _find_error(completion: Event) -> str | None:
     return None if code in CAS_REJECTIONS or attempts[-1].get(ANSWER_FIELD) == Answer.REJECTION else code
 
 
-def _list_errors_by_node(completion: Event) -> list[tuple[str, str | None]]:
-    """Returns each attempt's node, and its error unless the node has answered."""
-    attempts = [
-        (each["node"], None if ANSWER_FIELD in each or each["error"] in CAS_REJECTIONS else each["error"] or None)
-        for each in completion.get("attempts", ())
-    ]
-    return attempts or [(completion.get("node", ""), None)]
+def _list_attempts(completion: Event) -> list[_Attempt]:
+    attempts = []
+    for each in completion.get("attempts", ()):
+        may_be_conflict = each.get(ANSWER_FIELD) == Answer.POSSIBLE_CONFLICT
+        is_answer = (ANSWER_FIELD in each and not may_be_conflict) or each["error"] in CAS_REJECTIONS
+        attempts.append(_Attempt(each["node"], None if is_answer else each["error"] or None, may_be_conflict))
+    return attempts or [_Attempt(completion.get("node", ""), None, may_be_conflict=False)]

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.clusters.host_monitor import measure_load
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.memory_limits import resident_bytes
 
@@ -26,6 +27,7 @@ class ResourceSample(msgspec.Struct, frozen=True):
     data_bytes: int
     cpu_seconds: float
     written_bytes: int
+    load: float  # the node's part of `measure_load`; 0 while the machine has a core for each thread
 
 
 class ResourceMonitor:
@@ -40,6 +42,7 @@ class ResourceMonitor:
 
     def _sample_until_closed(self) -> None:
         while not self._closing.wait(SAMPLE_INTERVAL_SECONDS):
+            is_busy = measure_load() > 1  # A node may have hundreds of threads to look at.
             for name, node in self._nodes.items():
                 pids = node.runtime.process_ids()
                 if rss_bytes := sum(map(resident_bytes, pids)):
@@ -48,6 +51,7 @@ class ResourceMonitor:
                         cpu_seconds=sum(map(read_cpu_seconds, pids)),
                         written_bytes=sum(map(read_written_bytes, pids)),
                         data_bytes=folder_size_bytes(node.folder / "data"),
+                        load=round(sum(map(count_runnable_threads, pids)) / (os.cpu_count() or 1), 2) if is_busy else 0,
                     )
                     self._on_sample(name, sample)
 
@@ -65,6 +69,15 @@ def read_cpu_seconds(pid: int, *, with_reaped_children: bool = False) -> float:
         end = 15 if with_reaped_children else 13
         return sum(map(int, fields_after_name[11:end])) / os.sysconf("SC_CLK_TCK")
     return 0.0
+
+
+def count_runnable_threads(pid: int) -> int:
+    count = 0
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                count += _read_proc_file(pid, f"task/{thread.name}/stat").rpartition(b") ")[2].startswith(b"R")
+    return count
 
 
 def read_written_bytes(pid: int) -> int:

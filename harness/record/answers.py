@@ -2,6 +2,9 @@
 
 An *answer* is a success, or a rejection that a healthy store gives too: a conflict, a failed comparison, or "the lock
 is taken". A redirect to a named node is an answer of the node that gave it, but not yet to the operation.
+
+Adapters need not mark the conflicts of a cas or a transaction. So any other rejection of those is a *possible
+conflict*: it may mean "try again" as well as "read only". It is no answer, but it accuses nobody.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ ANSWER_FIELD = "answer"  # of an attempt in the history
 class Answer(StrEnum):
     REJECTION = "rejection"
     REDIRECT = "redirect"
+    POSSIBLE_CONFLICT = "possible-conflict"
 
 
 def classify_answer(workload: Workload, f: str, attempt: OperationAttempt) -> Answer | None:
@@ -30,10 +34,12 @@ def classify_answer(workload: Workload, f: str, attempt: OperationAttempt) -> An
         return Answer.REDIRECT
     if not attempt.was_rejected:
         return None
-    # Only a conflict is a reason to reject a plain write. Adapters need not mark the conflicts of transactions.
-    is_plain_write = f == workload.update and f != "txn" and not workload.allows_rejection
-    is_normal = attempt.was_conflict or attempt.error in CAS_REJECTIONS or is_user_defined(workload)
-    return Answer.REJECTION if is_normal or not is_plain_write else None
+    expects_rejections = workload.allows_rejection or is_user_defined(workload)
+    if attempt.was_conflict or attempt.error in CAS_REJECTIONS or expects_rejections:
+        return Answer.REJECTION
+    if f == workload.update and f != "txn":
+        return None
+    return Answer.REJECTION if workload.timer_seconds else Answer.POSSIBLE_CONFLICT  # A lease may have expired.
 
 
 def is_user_defined(workload: Workload) -> bool:

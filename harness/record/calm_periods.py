@@ -8,7 +8,7 @@ A node's exit also begins a new calm period, because the store then has to recov
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -67,6 +67,14 @@ def find_nodes_down_by_exits(log: RunLog) -> set[str]:
     """An exit explains an outage only while its node is down, and not if the node has started and then hangs."""
     absent = {*log.nodes.down, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
     return absent & find_exiting_nodes(log, log.last_completion_ns)
+
+
+def find_first_exit_ns(log: RunLog, nodes: Collection[str]) -> int:
+    return min((each.at_ns for each in _list_outages(log) if each.event.node in nodes), default=NEVER_NS)
+
+
+def has_lost_majority(log: RunLog, down: Collection[str]) -> bool:
+    return any(2 * len(set(down).intersection(role.nodes)) >= len(role.nodes) for role in log.plan.topology.roles)
 
 
 def _list_outages(log: RunLog) -> list[RecordedExit]:

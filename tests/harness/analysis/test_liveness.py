@@ -39,7 +39,7 @@ RUN_SECONDS = 6
 
 def kill(start_seconds, end_seconds, number=1):
     return Fault(
-        f"kill-{number}", "kill", "kill", ("n2",), {"order": NODES}, start_seconds * SECOND, end_seconds * SECOND
+        f"kill-{number}", "kill", "kill", ("n2",), {"order": NODES}, round(start_seconds * SECOND), end_seconds * SECOND
     )
 
 
@@ -169,6 +169,52 @@ def test_conflicts_are_answers_but_other_rejections_of_a_write_are_not(body, exp
     )
 
 
+def rejection(node):
+    return OperationAttempt(node, STATUS_REJECTED, "read only", definite=True, body={})
+
+
+def either(*behaviours):
+    return lambda *arguments: next(filter(None, (misbehave(*arguments) for misbehave in behaviours)), None)
+
+
+@pytest.mark.parametrize(
+    "workload, kind, share, name", [("register", "cas", 1, "cas"), ("txn-list-append", "transact", 0.6, "txn updates")]
+)
+def test_unmarked_rejections_that_outlast_the_contention_are_unexplained(workload, kind, share, name):
+    verdict = judge(fail_share(share, rejection, (kind,)), workload=workload)
+    assert verdict.startswith(f"inconclusive liveness/operation/{name}")
+
+
+@pytest.mark.parametrize("share, period", [(0.4, {"start": 0}), (0.7, {"end": 11})])
+def test_unmarked_rejections_pass_if_they_are_usual_or_end_with_the_contention(share, period):
+    misbehave = fail_share(share, rejection, ("transact",), **period)
+    assert judge(misbehave, workload="txn-list-append", seconds=11) == "pass"
+
+
+def test_unmarked_rejections_do_not_hide_a_node_that_refuses():
+    misbehave = either(fail_at_n2(refusal), fail_share(0.12, rejection, ("transact",), start=0))
+    assert "liveness/node/updates" in judge(misbehave, workload="txn-list-append")
+
+
+EARLY_KILL = (kill(0.1, 1),)
+
+
+@pytest.mark.parametrize(
+    "share, expected",
+    [(0.8, "inconclusive liveness/operation/write"), (0.5, "inconclusive liveness/operation/write"), (0.2, "pass")],
+)
+def test_store_that_fails_since_an_early_fault_does_not_set_its_own_standard(share, expected):
+    assert judge(fail_share(share, start=1), EARLY_KILL) == expected
+
+
+def test_store_that_has_worked_after_an_early_fault_is_accused():
+    assert judge(fail_share(0.8), EARLY_KILL) == "violation liveness/operation/write"
+
+
+def test_nothing_is_presumed_of_a_request_that_has_never_worked():
+    assert "liveness/operation" not in judge(fail_share(1, kinds=("cas",), start=0), EARLY_KILL)
+
+
 def test_timeouts_accuse_nobody():
     assert judge(fail_share(0.6, lambda node: error(node, "timeout"))) == "inconclusive liveness/operation/write"
 
@@ -195,7 +241,7 @@ def test_key_that_stays_stuck_is_found_after_the_load_has_left_it(workload, end,
 
 
 def test_node_that_refuses_is_blamed_if_all_nodes_once_served():
-    assert judge(fail_at_n2(refusal)) == "violation liveness/node/reads"
+    assert judge(fail_at_n2(refusal)) == "violation liveness/node/updates liveness/node/reads"
 
 
 def test_node_that_redirects_is_not_blamed():
@@ -239,6 +285,15 @@ def test_busy_machine_explains_a_late_restart_only_if_the_node_was_working(cpu_s
     )
 
 
+@pytest.mark.parametrize("own_load, failures", [(0.5, []), (3.5, ["slow"])])
+def test_store_that_spins_does_not_excuse_itself(own_load, failures):
+    log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5), load=4.0)
+    log.nodes.resource_samples = [{"t": at * SECOND, "node": "n2", "load": own_load} for at in range(20)]
+    analysis = analyze_run(log)
+    assert analysis.outcome == "inconclusive"
+    assert [each.rule for each in analysis.findings if each.is_failure] == failures
+
+
 @pytest.mark.parametrize("second_start, expected", [(8, "violation liveness/slow"), (5, "pass")])
 def test_time_counts_from_each_heal_while_no_other_fault_is_in_force(second_start, expected):
     misbehave = fail_share(1, kinds=("read", "write", "cas"), start=3, end=7)
@@ -268,6 +323,62 @@ def test_exits_do_not_explain_an_outage_once_their_nodes_are_back():
 def test_exits_explain_an_outage_while_they_keep_their_nodes_down():
     exits = list(itertools.product(["n2", "n3"], range(HEAL_SECONDS, 60, 4)))
     assert judge(fail_share(1, kinds=("read", "write", "cas")), (), exits=exits) == "violation exit/FATAL harmless"
+
+
+def crash_loop(start):
+    return [("n2", seconds) for seconds in range(start, 80, 4)]
+
+
+@pytest.mark.parametrize("share, names", [(0.8, ["liveness/operation/write"]), (0, [])])
+def test_crash_loop_explains_only_the_failures_of_its_own_node(share, names):
+    misbehave = either(fail_at_n2(error), fail_share(share))
+    assert judge(misbehave, (), exits=crash_loop(HEAL_SECONDS)).split()[3:] == names
+
+
+@pytest.mark.parametrize("first_exit, names", [(10, ["liveness/slow"]), (5, [])])
+def test_crash_loop_does_not_explain_an_earlier_delay(first_exit, names):
+    misbehave = fail_at_n2(unreachable)
+    assert judge(misbehave, port_seconds=5, exits=crash_loop(first_exit), seconds=12).split()[3:] == names
+
+
+def stick_first_key():
+    keys = []
+
+    def misbehave(request, node, seconds):
+        if request.f == "write" and not keys:
+            keys.append(request.key)
+        return error(node) if request.f != "read" and request.key in keys and seconds > 1 else None
+
+    return misbehave
+
+
+@pytest.mark.parametrize(
+    "make_other, name",
+    [
+        (stick_first_key, "liveness/key"),
+        (lambda: fail_share(1, kinds=("cas",)), "liveness/operation/cas"),
+        (lambda: fail_share(1, kinds=("write", "cas"), start=10), "liveness/updates"),
+    ],
+)
+def test_lasting_failure_does_not_hide_a_late_restart(make_other, name):
+    misbehave = either(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), make_other())
+    assert judge(misbehave, port_seconds=5, seconds=12) == f"violation {name} liveness/slow"
+
+
+def test_slump_of_one_kind_does_not_hide_a_node_that_refuses_or_a_stuck_key():
+    misbehave = either(fail_at_n2(refusal), stick_first_key(), fail_share(1, kinds=("cas",)))
+    assert judge(misbehave) == "violation liveness/operation/cas liveness/node/reads liveness/key"
+
+
+def test_keys_do_not_count_as_stuck_if_all_writes_fail():
+    assert judge(fail_share(1)) == "violation liveness/operation/write"
+
+
+def test_timeouts_that_the_machine_explains_do_not_hide_a_member_that_is_down():
+    log = record(Store(fail_share(0.7, lambda node: error(node, "timeout"))))
+    log.machine.loads = [(at * SECOND, 1.0 if at < HEAL_SECONDS else 3.0) for at in range(60)]
+    log.nodes.down = ["n3"]
+    assert [each.rule for each in analyze_run(log).findings if each.is_failure] == ["down"]
 
 
 @pytest.mark.parametrize("start, blame", [(0, "the adapter is wrong:"), (2, "either the adapter is wrong or")])

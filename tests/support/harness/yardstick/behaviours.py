@@ -44,7 +44,7 @@ GROUPS = {
         Case("correct", "kill:n2", cluster="docker"),
     ),
     "nodes that refuse": (
-        broken("never-rejoins", "kill:n2", "liveness/node/reads"),
+        broken("never-rejoins", "kill:n2", "liveness/node/reads", "liveness/node/updates"),
         Case("followers-redirect", "kill:leader"),
         Case("followers-refuse", "kill:leader"),
     ),
