@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from splitbrain.systems import Node, NotDone, System, http_request
+from splitbrain.systems import Node, NotDone, RolledBack, System, http_request
 
 MAX_CAS_ATTEMPTS = 100
 RAFT_PORT = 9081
@@ -52,7 +52,7 @@ class DEngine(System):
             current = self.read(node, key)
             if self.cas(node, key, current, f"{current or ''}{element} "):
                 return
-        raise NotDone("every compare-and-set met a concurrent update", final=True)
+        raise RolledBack("every compare-and-set met a concurrent update")
 
     def elements(self, node: Node, key: str) -> list[str]:
         return (self.read(node, key) or "").split()

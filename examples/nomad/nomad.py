@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from splitbrain.systems import Node, NotDone, System, http_request
+from splitbrain.systems import Node, NotDone, RolledBack, System, http_request
 
 MAX_CAS_ATTEMPTS = 100
 NO_LEADER = "No cluster leader"
@@ -54,7 +54,7 @@ class Nomad(System):
             current, index = self.read_with_version(node, key)
             if self.put(node, key, f"{current or ''}{element} ", f"?cas={index}"):
                 return
-        raise NotDone("every compare-and-set met a concurrent update", final=True)
+        raise RolledBack("every compare-and-set met a concurrent update")
 
     def elements(self, node: Node, key: str) -> list[str]:
         return (self.read(node, key) or "").split()

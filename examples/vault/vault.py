@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from splitbrain.systems import Node, NotDone, System, http_request
+from splitbrain.systems import Node, RolledBack, System, http_request
 
 MAX_CAS_ATTEMPTS = 100
 START = """
@@ -91,7 +91,7 @@ class Vault(System):
             current, version = self.read_with_version(node, key)
             if self.put(node, key, f"{current or ''}{element} ", cas=version):
                 return
-        raise NotDone("every compare-and-set met a concurrent update", final=True)
+        raise RolledBack("every compare-and-set met a concurrent update")
 
     def elements(self, node: Node, key: str) -> list[str]:
         return (self.read(node, key) or "").split()

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Any
 
-from splitbrain.harness.adapters.api import Node, NotDone, System
+from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, System
 from splitbrain.harness.adapters.protocols.operations import SupportsCounter, SupportsSet
 
 RAFT_PORT = 6644
@@ -159,7 +159,7 @@ class Ovsdb(System, SupportsSet, SupportsCounter):
             old_list = self.read(client, key)
             if self.cas(client, key, old_list, f"{old_list} {element}" if old_list else element):
                 return
-        raise NotDone("too many conflicting updates", final=True)
+        raise RolledBack("too many conflicting updates")
 
     def elements(self, client: OvsdbConnection, key: str) -> list[str]:
         return (self.read(client, key) or "").split()

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from splitbrain.harness.adapters.api import Node, NotDone, System
+from splitbrain.harness.adapters.api import Node, RolledBack, System
 from splitbrain.harness.adapters.protocol_clients.base import get_run_prefix
 from splitbrain.harness.adapters.protocol_clients.etcd.messages import (
     COMPACTED,
@@ -61,7 +61,7 @@ class BasicOperations(System, SupportsLocalState):
             revision = entries[0]["mod_revision"] if entries else "0"
             if self.swap(node, key, {"target": "MOD", "mod_revision": revision}, json.dumps([*elements, element])):
                 return
-        raise NotDone("too many conflicting updates", final=True)
+        raise RolledBack("too many conflicting updates")
 
     def elements(self, node: Node, key: str) -> list[str]:
         return decode_list(self.read(node, key))
