@@ -38,6 +38,8 @@ from splitbrain.harness.util.units import NEVER_NS, SECOND
 # With this evidence, a fault has waited for nothing but its nodes' ports.
 PORT_EVIDENCE = frozenset({"listening", "pids_listening", "silent"})
 MIN_FAIR_SHARE = 2 / 3
+MAX_SHARE_IN_OUTAGE = 1 / 2  # of the usual answers
+MAX_SHARE_UNDER_CONTENTION = 1 / 5  # Contention comes and goes with the load, but each conflict has a winner.
 
 
 class Delay(NamedTuple):
@@ -99,10 +101,6 @@ def evaluate_recovery_times(log: RunLog, slumps: SlumpDetector) -> Iterator[Pass
         yield PassCriterion("recovery in time", required, f"that {delay.describe()}", met=False, advice=advice)
 
 
-def has_started_late(log: RunLog) -> bool:
-    return any(_iter_late_ports(log))
-
-
 def has_recovered_late(log: RunLog, slumps: SlumpDetector) -> bool:
     """Also true if some slump or stuck key has not ended."""
     has_slump = any(slump.goes_on for slump in slumps.list_open_slumps())
@@ -160,9 +158,8 @@ def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
         outage = [reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns]
         judged, chance = (late, CHANCE) if Share.of(outage).answered else (outage, SUSPICIOUS_CHANCE)
         share = Share.of(judged)
-        if may_be_conflicts(judged) and share.answered:
-            continue  # Contention comes and goes with the load, and some requests win.
-        if share.fraction < slump.usual.fraction / 2 and share.is_below(slump.usual, chance):
+        max_share = MAX_SHARE_UNDER_CONTENTION if may_be_conflicts(judged) else MAX_SHARE_IN_OUTAGE
+        if share.fraction < max_share * slump.usual.fraction and share.is_below(slump.usual, chance):
             subject = f"{operations} failed at {node}" if node else f"{operations} failed"
             details = [describe_most_frequent_error(reply.error for reply in late)]
             if replies[-1].error and period.end_ns < NEVER_NS:

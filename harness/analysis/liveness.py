@@ -45,9 +45,9 @@ from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupt
 from splitbrain.harness.analysis.late_recoveries import Delay, list_late_recoveries, list_unconfirmed_recoveries
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
 from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
+from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES, find_causes
 from splitbrain.harness.analysis.slumps import (
     KeyStreak,
-    Service,
     Share,
     Slump,
     SlumpDetector,
@@ -64,7 +64,7 @@ from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, is_routine_wa
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.answers import has_read_succeeded, is_normal_rejection, list_proving_updates
 from splitbrain.harness.record.calm_periods import (
-    find_first_exit_ns,
+    find_crash_loop_start_ns,
     find_nodes_down_by_exits,
     has_fault_in_force,
     has_lost_majority,
@@ -78,11 +78,8 @@ from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
 SLOW_RULE = "slow"
-# Fewer failures could be bad luck, such as transactions that conflict.
-MIN_FAILED_UPDATES = 10
 # The last request of a wait is sent a little before its end.
 MIN_WAITED_SHARE = 0.8
-MIN_LOCAL_SHARE = 0.9
 MIN_FAIR_HEAL_SHARE = 0.4
 NO_PROBE = (
     "after the final restart, reads did not return their earlier results in time",
@@ -122,16 +119,9 @@ def _check_end(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> lis
     if any(finding.is_failure for finding in findings):
         return findings
     updates = list(_check_final_updates(log))
-    lasting = _list_lasting_slumps(log, slumps, down)
-    keys = [streak for streak in slumps.list_stuck_keys() if _is_proven(log, streak)]
     findings += updates
-    for is_read in (True,) if updates else (False, True):
-        alike = [slump for slump in lasting if slump.service.is_read == is_read]
-        if alike and not _comes_from_keys(alike, keys):
-            findings += _check_slump(log, _select_cause(log, alike), down)
-            keys = [streak for streak in keys if not _comes_from_slump(log, streak, alike)]
-    if keys and not updates and not has_lost_majority(log, down):
-        findings.append(_judge_stuck_key(log, keys[0], down))
+    if not has_lost_majority(log, down):
+        findings += _check_slumps(log, slumps, down, (log.recovery.stuck_workloads or ()) if updates else ())
     findings += _check_members(log, {*down, *(each.node for each in findings if each.rule == "node")})
     if not any(finding.rule in {"updates", "node", "down"} for finding in findings):  # Membership needs all of these.
         findings += _check_heals(log, down)
@@ -203,8 +193,9 @@ def _check_final_reads(log: RunLog, slumps: SlumpDetector, down: Collection[str]
         yield _make_adapter_finding("final reads", final.adapter_error, has_worked=has_worked)
         return
     silent = unresponsive - corrupted - set(down)
-    # A node with damaged files may stop responding, but the other nodes must still serve every key.
-    if unresponsive and not silent and not (final.unread_keys and unresponsive & corrupted):
+    # A node with damaged files or exits may stop responding, but the other nodes should still serve every key.
+    lacks_keys = final.unread_keys and (unresponsive & corrupted or not has_lost_majority(log, down))
+    if unresponsive and not silent and not lacks_keys:
         for node in sorted(unresponsive - set(down)):
             yield make_finding_for_corrupted_node(node, [f"{node} runs, but does not serve"])
         return
@@ -213,6 +204,7 @@ def _check_final_reads(log: RunLog, slumps: SlumpDetector, down: Collection[str]
     # Some workloads read only at the end. Then the load must have stopped working too.
     has_stopped = any(slump.goes_on for slump in slumps.list_open_slumps())
     doubt = None if has_worked or has_stopped else "such a read has never succeeded"
+    doubt = doubt or (None if silent else _doubt_down_nodes(down))
     lines = _describe_missing_reads(log)
     errors = list_errors_of_unresponsive_nodes(log)
     if not errors:
@@ -288,44 +280,34 @@ def _doubt_external_cluster(log: RunLog) -> str | None:
     return "an external cluster may be full, or have other users" if is_untouched else None
 
 
-def _list_lasting_slumps(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> list[Slump]:
-    at_others = (slump.without_nodes(down) for slump in slumps.list_open_slumps())
-    return (
-        [] if has_lost_majority(log, down) else [each for each in at_others if each.replies and _has_lasted(log, each)]
-    )
+def _check_slumps(
+    log: RunLog, slumps: SlumpDetector, down: Collection[str], stuck_workloads: Collection[str]
+) -> Iterator[Finding]:
+    causes = find_causes(log, slumps, down, stuck_workloads)
+    findings = {slump.service: _judge_slump(log, slump, down) for slump in causes.slumps}
+    # Of a workload's kinds, the first is the plainest. So the mark of a lesser failure hides no worse.
+    chosen: dict[tuple[bool, bool, str], Finding] = {}
+    for service, finding in findings.items():
+        if finding:
+            chosen.setdefault((finding.is_failure, service.is_read, service.workload), finding)
+    yield from chosen.values()
+    for streak in causes.keys:
+        if not _is_set_aside(log, max(streak.failures[0][0], log.last_heal_ns)):
+            yield _judge_stuck_key(log, streak, down)
+            return
 
 
-def _comes_from_keys(slumps: Sequence[Slump], keys: Sequence[KeyStreak]) -> bool:
-    of_keys = {at_ns for streak in keys for at_ns, _ in streak.failures}
-    failed = [reply.invoked_ns for slump in slumps for reply in slump.replies if reply.error is not None]
-    return sum(at_ns in of_keys for at_ns in failed) >= MIN_LOCAL_SHARE * len(failed)
-
-
-def _comes_from_slump(log: RunLog, streak: KeyStreak, slumps: Sequence[Slump]) -> bool:
-    """Returns whether the updates that have probed a key fared no better at other keys, beyond chance."""
-    since_ns = max(streak.failures[0][0], log.last_heal_ns)
-    return any(
-        not Share(0, len(streak.failures)).is_below(
-            Share.of([reply for reply in slump.replies if reply.invoked_ns >= since_ns])
-        )
-        for slump in slumps
-        if slump.service.workload == streak.workload and _is_plain_update(slump.service)
-    )
-
-
-def _check_slump(log: RunLog, slump: Slump, down: Collection[str]) -> Iterator[Finding]:
+def _judge_slump(log: RunLog, slump: Slump, down: Collection[str]) -> Finding | None:
     operations, node = slump.service.operations, slump.service.node
     start_ns = max(slump.replies[0].invoked_ns, log.last_heal_ns)
     replies = [reply for reply in slump.replies if reply.invoked_ns >= start_ns]
     share, end_ns = Share.of(replies), replies[-1].invoked_ns
     is_only_slower = is_slowness(replies)
     if _is_set_aside(log, start_ns):
-        return
-    # A store that was never seen to do better may have had a busy machine all along.
-    if is_only_slower and (excuse := explain_timeouts(log, start_ns if slump.usual == slump.seen else 0, end_ns)):
+        return None
+    if is_only_slower and (excuse := explain_timeouts(log, start_ns, end_ns, has_coped=slump.usual == slump.seen)):
         evidence = f"required as many as before, observed {share.answered} of {share.total}; {excuse}"
-        yield Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=f"{operations} in time", evidence=evidence)
-        return
+        return Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=f"{operations} in time", evidence=evidence)
     count = f"{share.answered} of {share.total} {operations}"
     lines = [
         f"{_describe_end(log)}, {f'{node} answered {count}' if node else f'{count} were answered'}",
@@ -336,49 +318,22 @@ def _check_slump(log: RunLog, slump: Slump, down: Collection[str]) -> Iterator[F
     doubt = "the store may only have become slower" if is_only_slower else slump.find_doubt(replies)
     doubt = doubt or _doubt_failures(log, start_ns, end_ns, down)
     rule, window_ns = "node" if node else "operation", (max(0, slump.last_answer_ns), end_ns)
-    yield _judge(log, rule, lines, doubt, part=slump.service.kind, node=node, window_ns=window_ns)
+    return _judge(log, rule, lines, doubt, part=slump.service.kind, node=node, window_ns=window_ns)
 
 
-def _select_cause(log: RunLog, slumps: Sequence[Slump]) -> Slump:
-    """A sick node drags down the kinds of operation, and the reverse. Where the failures happened tells which it is.
-
-    Of the kinds, it returns the plainest. So the mark of a lesser failure hides no worse.
-    """
-    of_kinds = [slump for slump in slumps if not slump.service.node]
-    sick_nodes = {slump.service.node for slump in slumps} - {""}
-    places = [reply.node for slump in of_kinds for reply in slump.replies if reply.error is not None]
-    is_local = sum(node in sick_nodes for node in places) >= MIN_LOCAL_SHARE * len(places)
-    has_healthy_node = not sick_nodes.issuperset(log.plan.topology.client_nodes)
-    if not of_kinds or (is_local and has_healthy_node):
-        return min((each for each in slumps if each.service.node), key=lambda slump: slump.service)
-    return min(of_kinds, key=lambda slump: (not _is_plain_update(slump.service), slump.service))
-
-
-def _is_plain_update(service: Service) -> bool:
-    return not service.is_read and service.f == WORKLOADS[service.workload].update
-
-
-def _has_lasted(log: RunLog, slump: Slump) -> bool:
-    deadline_ns = max(slump.replies[0].invoked_ns, log.last_heal_ns) + log.max_outage_ns
-    late = Share.of([reply for reply in slump.replies if reply.invoked_ns > deadline_ns])
-    return slump.goes_on and late.is_below(slump.usual)
+def _doubt_down_nodes(down: Collection[str]) -> str | None:
+    return f"the other nodes may need {join_with_and(sorted(down))}, which kept exiting" if down else None
 
 
 def _doubt_failures(log: RunLog, start_ns: int, end_ns: int, down: Collection[str]) -> str | None:
     if down:
-        return f"the other nodes may need {join_with_and(sorted(down))}, which kept exiting"
+        return _doubt_down_nodes(down)
     failed = [op for op in log.operations.failed if op.at_ns >= start_ns]
     if 2 * sum(bool(op.adapter_error) for op in failed) > len(failed):
         return "the adapter raised programming errors; see the client errors"
     if not log.recovery.declared_timeout_seconds and end_ns - start_ns < MIN_WAITED_SHARE * log.longest_wait_ns:
         return "the load ended before the overtime"
     return _doubt_external_cluster(log)
-
-
-def _is_proven(log: RunLog, streak: KeyStreak) -> bool:
-    times_ns = [at_ns for at_ns, _ in streak.failures if at_ns >= log.last_heal_ns]
-    has_lasted = len(times_ns) >= MIN_FAILED_UPDATES and times_ns[-1] - times_ns[0] > log.max_outage_ns
-    return has_lasted and not find_corrupted_nodes(log) and not _is_set_aside(log, times_ns[0])
 
 
 def _judge_stuck_key(log: RunLog, streak: KeyStreak, down: Collection[str]) -> Finding:
@@ -410,7 +365,7 @@ def _check_members(log: RunLog, reported_nodes: Collection[str]) -> Iterator[Fin
 def _check_heals(log: RunLog, down: Collection[str]) -> Iterator[Finding]:
     if find_corrupted_nodes(log):  # Every node takes part in a change of members.
         return
-    exit_ns = find_first_exit_ns(log, down)
+    exit_ns = find_crash_loop_start_ns(log, down)
     failures = [
         (each.fault, each.reason, f"Splitbrain waited {each.calm_ns / SECOND:.0f} s; {ADVICE_RECOVERY_TIMEOUT}")
         for each in list_unconfirmed_recoveries(log)
@@ -437,12 +392,12 @@ def _is_part_of(delay: Delay, findings: Sequence[Finding]) -> bool:
     if delay.has_ended:
         return False
     if not delay.starting_nodes:
-        return any(finding.rule not in {"down", "restart", "recovery"} for finding in findings)
+        return any(each.is_failure and each.rule not in {"down", "restart", "recovery"} for each in findings)
     return any(finding.rule in {"reads", "responses"} or finding.node in delay.starting_nodes for finding in findings)
 
 
 def _check_delays(log: RunLog, delays: Sequence[Delay], down: Collection[str]) -> Iterator[Finding]:
-    exit_ns = find_first_exit_ns(log, down)  # From then on, the store may have waited for those nodes.
+    exit_ns = find_crash_loop_start_ns(log, down)  # From then on, the store may have waited for those nodes.
     delays = [
         each for each in delays if not each.excuse and each.start_ns + min(each.length_ns, log.max_outage_ns) < exit_ns
     ]

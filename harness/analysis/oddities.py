@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
+from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.slumps import Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
@@ -45,7 +45,8 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 def _describe_unjudged_slumps(slumps: SlumpDetector) -> Iterator[str]:
     for slump in slumps.list_open_slumps():
         service, share = slump.service, Share.of(slump.replies)
-        if slump.goes_on:
+        # The usual share may rest on too few requests for a slump to be beyond chance.
+        if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
             yield (
                 f"not judged: {share.answered} of the last {share.total} {service.operations} were answered"
                 f"{f' at {service.node}' if service.node else ''}, after {slump.seen.answered} of {slump.seen.total}"

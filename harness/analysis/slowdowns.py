@@ -24,6 +24,11 @@ def has_stalled(log: RunLog) -> bool:
     return log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS
 
 
+def has_been_busy(log: RunLog) -> bool:
+    """Only then do the rules here need the nodes' resource samples."""
+    return any(load > 1 for _, load in log.machine.loads)
+
+
 def measure_slowdown(log: RunLog, start_ns: int, end_ns: int) -> float:
     """Returns how many times longer work took for other processes: with three of their threads for each core, 3."""
     loads_by_node = defaultdict(list)
@@ -68,9 +73,13 @@ def measure_idle_ns(log: RunLog, node: str, start_ns: int, end_ns: int) -> int:
     return sum(length_ns for length_ns, used_ns in steps if 0 <= used_ns < max_share * length_ns)
 
 
-def explain_timeouts(log: RunLog, start_ns: int, end_ns: int) -> str | None:
-    """Returns how the machine explains that requests timed out in that time, although they had not before."""
-    slowdown, earlier = measure_slowdown(log, start_ns, end_ns), measure_slowdown(log, 0, start_ns - 1)
+def explain_timeouts(log: RunLog, start_ns: int, end_ns: int, *, has_coped: bool = True) -> str | None:
+    """Returns how the machine explains that requests timed out in that time.
+
+    If the store `has_coped` with the machine's load before, that must have risen.
+    """
+    slowdown = measure_slowdown(log, start_ns, end_ns)
+    earlier = measure_slowdown(log, 0, start_ns - 1) if has_coped else 1.0
     is_busier = slowdown >= max(BUSY_SLOWDOWN, MIN_LOAD_RISE * earlier)
     return _describe_load(slowdown) if is_busier else explain_delay(log, start_ns, end_ns, 0)
 

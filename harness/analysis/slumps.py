@@ -23,8 +23,9 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
@@ -132,8 +133,14 @@ class Slump:
             return "the faults began too early to show how many requests it usually answers"
         return None
 
-    def without_nodes(self, nodes: Collection[str]) -> Slump:
-        return replace(self, replies=[reply for reply in self.replies if reply.node not in nodes])
+    def without(self, is_explained: Callable[[Reply], bool]) -> Slump:
+        """Returns what would be open of this slump without some of its replies. That may have none."""
+        rest = Slump(self.service, self.usual, self.seen, self.last_answer_ns)
+        for reply in filterfalse(is_explained, self.replies):
+            rest.add(reply)
+            if rest.score <= 0:
+                rest = Slump(self.service, self.usual, self.seen, reply.invoked_ns)
+        return rest
 
     def add(self, reply: Reply) -> None:
         previous = self.replies[-1] if self.replies else reply
@@ -260,7 +267,10 @@ class SlumpDetector:
             self._last_answers_ns[service] = reply.invoked_ns
             return
         if slump is None:
-            slump = self._open[service] = self._begin_slump(service, reply.period)
+            seen = Share(self._answered[service], self._answered[service] + self._failed[service])
+            slump = self._open[service] = Slump(service, seen, seen, self._last_answers_ns.get(service, -1))
+        if reply.period.start_ns > 0 and not self._knows_usual_share(slump):
+            slump.usual = PRESUMED_SHARE
         slump.add(reply)
         if slump.score > 0:
             return
@@ -273,13 +283,14 @@ class SlumpDetector:
         else:
             self._failed[service] += share.total - share.answered
 
-    def _begin_slump(self, service: Service, period: CalmPeriod) -> Slump:
-        seen = Share(self._answered[service], self._answered[service] + self._failed[service])
-        baseline = self._baselines[service]
-        has_baseline = baseline.total >= MIN_BASELINE or baseline.is_below(PRESUMED_SHARE, SUSPICIOUS_CHANCE)
-        has_done_better = seen.total >= MIN_BASELINE and seen.fraction >= PRESUMED_SHARE.fraction
-        usual = seen if period.start_ns == 0 or has_baseline or has_done_better else PRESUMED_SHARE
-        return Slump(service, usual, seen, self._last_answers_ns.get(service, -1))
+    def _knows_usual_share(self, slump: Slump) -> bool:
+        baseline, seen = self._baselines[slump.service], slump.seen
+        return (
+            baseline.total >= MIN_BASELINE
+            or (seen.total >= MIN_BASELINE and seen.fraction >= PRESUMED_SHARE.fraction)
+            or not self._log.operations.has_answers
+            or baseline.is_below(PRESUMED_SHARE, SUSPICIOUS_CHANCE)
+        )
 
     def _add_update(self, workload: str, key: str, invoked_ns: int, error: str | None, *, is_ok: bool) -> None:
         before = self._updates[workload]

@@ -116,6 +116,7 @@ def create_run_loop_state(
     may_extend = not is_replay and log.times.baseline_end_ns > 0 and not log.times.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     phase_types = dict.fromkeys(WORKLOADS[name].final_phase for name in plan.workloads)
+    log.operations.has_answers = True
     return LoopState(
         plan=plan,
         cluster=cluster,

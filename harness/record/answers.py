@@ -3,8 +3,8 @@
 An *answer* is a success, or a rejection that a healthy store gives too: a conflict, a failed comparison, or "the lock
 is taken". A redirect to a named node is an answer of the node that gave it, but not yet to the operation.
 
-Adapters need not mark the conflicts of a cas or a transaction. So any other rejection of those is a *possible
-conflict*: it may mean "try again" as well as "read only". It is no answer, but it accuses nobody.
+Adapters need not mark conflicts. So any other rejection is a *possible conflict*, except of a blind write: it may
+mean "try again" or "the balance is too low" as well as "read only". It is no answer, but it accuses nobody.
 """
 
 from __future__ import annotations
@@ -37,9 +37,10 @@ def classify_answer(workload: Workload, f: str, attempt: OperationAttempt) -> An
     expects_rejections = workload.allows_rejection or is_user_defined(workload)
     if attempt.was_conflict or attempt.error in CAS_REJECTIONS or expects_rejections:
         return Answer.REJECTION
-    if f == workload.update and f != "txn":
-        return None
-    return Answer.REJECTION if workload.timer_seconds else Answer.POSSIBLE_CONFLICT  # A lease may have expired.
+    if workload.timer_seconds:  # A lease may have expired.
+        return Answer.POSSIBLE_CONFLICT if f == workload.update else Answer.REJECTION
+    is_blind_write = f == workload.update and f not in {"txn", "transfer"}
+    return None if is_blind_write else Answer.POSSIBLE_CONFLICT
 
 
 def is_user_defined(workload: Workload) -> bool:

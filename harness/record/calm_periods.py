@@ -69,8 +69,17 @@ def find_nodes_down_by_exits(log: RunLog) -> set[str]:
     return absent & find_exiting_nodes(log, log.last_completion_ns)
 
 
-def find_first_exit_ns(log: RunLog, nodes: Collection[str]) -> int:
-    return min((each.at_ns for each in _list_outages(log) if each.event.node in nodes), default=NEVER_NS)
+def find_crash_loop_start_ns(log: RunLog, nodes: Collection[str]) -> int:
+    """Returns since when exits have kept one of these nodes down. It had time to recover from any earlier one."""
+    start_ns = NEVER_NS
+    for node in nodes:
+        since_ns = NEVER_NS
+        for at_ns in sorted((each.at_ns for each in _list_outages(log) if each.event.node == node), reverse=True):
+            if since_ns < NEVER_NS and measure_calm_ns(log, at_ns, since_ns) > log.max_outage_ns:
+                break
+            since_ns = at_ns
+        start_ns = min(start_ns, since_ns)
+    return start_ns
 
 
 def has_lost_majority(log: RunLog, down: Collection[str]) -> bool:

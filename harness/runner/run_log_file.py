@@ -14,9 +14,9 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE
-from splitbrain.harness.analysis.late_recoveries import has_started_late
 from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
+from splitbrain.harness.analysis.slowdowns import has_been_busy
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
 from splitbrain.harness.nodes.crashes.exit_reader import attach_crash
@@ -78,7 +78,7 @@ def load_history_into_run_log(folder: Path, log: RunLog) -> None:
     """Prepares a run for analysis: loads its history, and records where the nodes' events and data are stored."""
     log.history = read_json_lines(folder / "history.jsonl")
     log.operations.responders = {line["op"]: line["node"] for line in read_json_lines(folder / RESPONDERS_FILE)}
-    if should_check_resource_growth(log.plan) or has_started_late(log):
+    if should_check_resource_growth(log.plan) or has_been_busy(log):
         log.nodes.resource_samples = read_json_lines(folder / "cluster.jsonl")
     try:
         log.nodes.events = find_event_files(folder / "nodes")

@@ -3,6 +3,7 @@
 import itertools
 import random
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -27,6 +28,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT
 from splitbrain.harness.faults.step import FINAL_RESTART_ID
 from splitbrain.harness.record.run_log import create_empty_run_log
+from splitbrain.harness.runner.run_log_file import load_history_into_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
@@ -89,8 +91,8 @@ class Store(FakeCluster):
 def record(store, faults=None, *, declared=TIMEOUT_SECONDS, workload="register", load=None, seconds=RUN_SECONDS):
     faults = (kill(HEAL_SECONDS - 1, HEAL_SECONDS),) if faults is None else faults
     plan = Plan(
-        nodes=3, seconds=seconds, rate=60.0, concurrency=6, faults=(), scheduled_faults=faults, workloads=(workload,),
-        recovery_seconds=TIMEOUT_SECONDS,
+        nodes=3, seconds=seconds, rate=60.0, concurrency=6, faults=(), scheduled_faults=faults,
+        workloads=tuple(workload.split(",")), recovery_seconds=TIMEOUT_SECONDS,
     )  # fmt: skip
     log, recording = create_empty_run_log(plan, faults), MemoryRecording()
     log.recovery.declared_timeout_seconds = declared
@@ -185,10 +187,15 @@ def test_unmarked_rejections_that_outlast_the_contention_are_unexplained(workloa
     assert verdict.startswith(f"inconclusive liveness/operation/{name}")
 
 
-@pytest.mark.parametrize("share, period", [(0.4, {"start": 0}), (0.7, {"end": 11})])
+@pytest.mark.parametrize("share, period", [(0.4, {"start": 0}), (0.65, {"end": 11})])
 def test_unmarked_rejections_pass_if_they_are_usual_or_end_with_the_contention(share, period):
     misbehave = fail_share(share, rejection, ("transact",), **period)
     assert judge(misbehave, workload="txn-list-append", seconds=11) == "pass"
+
+
+def test_rejections_of_nearly_all_transactions_are_late_although_they_end():
+    misbehave = fail_share(0.95, rejection, ("transact",), end=11)
+    assert judge(misbehave, workload="txn-list-append", seconds=13) == "inconclusive liveness/slow"
 
 
 def test_unmarked_rejections_do_not_hide_a_node_that_refuses():
@@ -205,6 +212,23 @@ EARLY_KILL = (kill(0.1, 1),)
 )
 def test_store_that_fails_since_an_early_fault_does_not_set_its_own_standard(share, expected):
     assert judge(fail_share(share, start=1), EARLY_KILL) == expected
+
+
+def test_slump_that_spans_an_early_fault_is_judged():
+    assert judge(fail_share(0.8, start=0), EARLY_KILL) == "inconclusive liveness/operation/write"
+
+
+def test_nothing_is_presumed_of_a_history_without_answers():
+    log = record(Store(fail_share(0.5, start=1)), EARLY_KILL)
+    log.operations.has_answers = False
+    assert analyze_run(log).outcome == "pass"
+
+
+@pytest.mark.parametrize("loads, failures", [((3.0, 1.0), ["operation"]), ((3.0, 3.0), [])])
+def test_machine_explains_timeouts_since_an_early_fault_only_while_it_is_busy(loads, failures):
+    log = record(Store(fail_share(0.7, lambda node: error(node, "timeout"), start=0)), EARLY_KILL)
+    log.machine.loads = [(0, loads[0])] * 100 + [(at * SECOND, loads[1]) for at in range(2, 60)]
+    assert [each.rule for each in analyze_run(log).findings if each.is_failure] == failures
 
 
 def test_store_that_has_worked_after_an_early_fault_is_accused():
@@ -286,9 +310,13 @@ def test_busy_machine_explains_a_late_restart_only_if_the_node_was_working(cpu_s
 
 
 @pytest.mark.parametrize("own_load, failures", [(0.5, []), (3.5, ["slow"])])
-def test_store_that_spins_does_not_excuse_itself(own_load, failures):
-    log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5), load=4.0)
-    log.nodes.resource_samples = [{"t": at * SECOND, "node": "n2", "load": own_load} for at in range(20)]
+def test_store_that_spins_does_not_excuse_itself(tmp_path, own_load, failures):
+    log = record(Store(fail_share(1, end=HEAL_SECONDS + 5)), load=4.0, seconds=12)
+    samples = [{"t": at * SECOND, "node": "n2", "load": own_load} for at in range(20)]
+    for name, lines in (("history", log.history), ("cluster", samples)):
+        (tmp_path / f"{name}.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(lines))
+    (tmp_path / "nodes").mkdir()
+    load_history_into_run_log(tmp_path, log)
     analysis = analyze_run(log)
     assert analysis.outcome == "inconclusive"
     assert [each.rule for each in analysis.findings if each.is_failure] == failures
@@ -335,10 +363,23 @@ def test_crash_loop_explains_only_the_failures_of_its_own_node(share, names):
     assert judge(misbehave, (), exits=crash_loop(HEAL_SECONDS)).split()[3:] == names
 
 
-@pytest.mark.parametrize("first_exit, names", [(10, ["liveness/slow"]), (5, [])])
-def test_crash_loop_does_not_explain_an_earlier_delay(first_exit, names):
-    misbehave = fail_at_n2(unreachable)
-    assert judge(misbehave, port_seconds=5, exits=crash_loop(first_exit), seconds=12).split()[3:] == names
+@pytest.mark.parametrize(
+    "exits, names",
+    [(crash_loop(10), ["liveness/slow"]), ([("n2", 0.1), *crash_loop(10)], ["liveness/slow"]), (crash_loop(5), [])],
+)
+def test_crash_loop_does_not_explain_an_earlier_delay(exits, names):
+    assert judge(fail_at_n2(unreachable), port_seconds=5, exits=exits, seconds=12).split()[3:] == names
+
+
+def test_crash_loop_of_one_node_does_not_hide_a_key_that_nobody_reads():
+    keys = []
+
+    def lose_key(request, node, seconds):
+        keys.append(request.key)
+        return error(node) if request.f == "read" and request.key == keys[0] and seconds > RUN_SECONDS else None
+
+    verdict = judge(either(fail_at_n2(unreachable), lose_key), (), exits=crash_loop(HEAL_SECONDS))
+    assert verdict.split()[3:] == ["liveness/reads"]
 
 
 def stick_first_key():
@@ -367,7 +408,21 @@ def test_lasting_failure_does_not_hide_a_late_restart(make_other, name):
 
 def test_slump_of_one_kind_does_not_hide_a_node_that_refuses_or_a_stuck_key():
     misbehave = either(fail_at_n2(refusal), stick_first_key(), fail_share(1, kinds=("cas",)))
-    assert judge(misbehave) == "violation liveness/operation/cas liveness/node/reads liveness/key"
+    assert judge(misbehave) == "violation liveness/operation/cas liveness/node/updates liveness/node/reads liveness/key"
+
+
+@pytest.mark.parametrize("kinds, name", [(("append",), "liveness/updates"), (("write",), "liveness/operation/write")])
+def test_failure_of_one_workload_does_not_hide_that_of_another(kinds, name):
+    other = fail_share(0.7, kinds=("append",) if kinds == ("write",) else ("write",))
+    names = judge(either(fail_share(1, kinds=kinds), other), workload="register,append").split()[1:]
+    assert name in names
+    assert len(names) == 2
+
+
+def test_timeouts_that_the_machine_explains_do_not_hide_errors_of_another_kind():
+    log = record(Store(either(fail_share(0.6, lambda node: error(node, "timeout")), fail_share(1, kinds=("cas",)))))
+    log.machine.loads = [(at * SECOND, 1.0 if at < HEAL_SECONDS else 3.0) for at in range(60)]
+    assert [each.part for each in analyze_run(log).findings if each.is_failure] == ["cas"]
 
 
 def test_keys_do_not_count_as_stuck_if_all_writes_fail():
