@@ -65,7 +65,7 @@ from splitbrain.harness.util.progress import make_progress_reporter
 HELP = """Compare two builds or settings of a store under the same load and faults.
 
 Both builds run at the same time, with the same seeds and faults. Before the faults start, their clients take turns. The
-verdict says which build is better, and how small a difference the runs could have detected. A table lists outcomes,
+verdict says whether B is slower, and how small a difference the runs could have detected. A table lists outcomes,
 latencies, throughput, CPU time and more, each with a confidence interval. In 19 of 20 comparisons, all intervals
 contain the true value.
 
@@ -227,7 +227,7 @@ def _print_comparison(comparison: Comparison) -> None:
     make_stdout_console().print(table)
     if "detectable" in other_headings:
         print_plain("detectable: the smallest difference that four of five such comparisons would show")
-    print_verdict(comparison.outcome, comparison.lines[0], comparison.lines[1:])
+    print_verdict(comparison.verdict, comparison.lines[0], comparison.lines[1:])
     if not comparison.same_schedules:
         print_plain("in some pairs the faults differed in timing, target or number, since they adapt to each cluster")
     print_lines_with_label("report", f"{comparison.folder}/compare.html")

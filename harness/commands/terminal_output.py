@@ -25,7 +25,7 @@ EXIT_INTERRUPTED = 3
 LABEL_WIDTH = 12
 VERDICT_COLOURS = {
     **dict.fromkeys((Outcome.PASS, "valid"), "green"),
-    **dict.fromkeys((Outcome.VIOLATION, "invalid"), "red"),
+    **dict.fromkeys((Outcome.VIOLATION, "invalid", "failed"), "red"),
     **dict.fromkeys((Outcome.INCONCLUSIVE, "unknown"), "yellow"),
 }
 

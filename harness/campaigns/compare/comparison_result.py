@@ -36,6 +36,7 @@ SIGNIFICANCE_LEVEL = 0.01
 # The minimum fraction of a run's operations that must get a response. Below this fraction, the store counts as
 # unavailable in that run, and the run's timings are ignored because they are meaningless.
 MIN_AVAILABILITY = 0.1
+AVAILABLE_RUNS = "runs that answer"  # Any limit covers their number too.
 MAX_BUILD_NAME_LENGTH = 40
 # The limits for the axis of the plot that shows the ratios between two builds. A factor of 10 means that the axis runs
 # from 1/10 to 10.
@@ -90,6 +91,12 @@ class Comparison(msgspec.Struct, frozen=True):
     rate: float = 0.0
     failures: list[FailureCount] = []
     lines: list[str] = []  # the parts of `message`: the headline, and then one fact each
+    is_slowdown: bool = False  # The outcome is `violation` only because a limit is exceeded.
+
+    @property
+    def verdict(self) -> str:
+        """Returns the outcome as people are told it."""
+        return "failed" if self.is_slowdown else self.outcome
 
 
 class BuildRuns:
@@ -248,7 +255,7 @@ def check_performance_limits(
             statuses[metric.name] = _check_ratio_against_limit(metric, ratios[metric.key], limits[metric.key])
     if limits and b.unavailable_count > a.unavailable_count:
         p_value = fisher_exact_p_value((a.unavailable_count, b.unavailable_count), (a.run_count, b.run_count))
-        statuses["runs that answer"] = LimitStatus.EXCEEDED if p_value < SIGNIFICANCE_LEVEL else LimitStatus.UNDECIDED
+        statuses[AVAILABLE_RUNS] = LimitStatus.EXCEEDED if p_value < SIGNIFICANCE_LEVEL else LimitStatus.UNDECIDED
     return statuses
 
 

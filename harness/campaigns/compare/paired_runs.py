@@ -171,18 +171,32 @@ def compare_builds(
     runs: list[tuple[str, RunMetrics]] = []
     pairs = PairedRuns(spec.a, spec.b, runs, find_new_failures, tests_suspicions=bool(spec.spare_seeds))
     for seed in choose_seeds(spec, pairs, progress):
-        pair_plan = replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs))
-        records = _run_both_builds(pair_plan, spec, pairs, runner)
-        for side, own_plan, record in zip(COMPARISON_SIDES, spec.make_plans(plan), records, strict=True):
-            progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.headline}")
-            run = compute_run_performance_metrics(record, _make_plan_for_side(plan, side))
-            runs.append((side, replace(run, known_signatures=_find_known_signatures(record, own_plan, spec.known))))
-        if any(record.is_interrupted for record in records):
+        pair = run_pair(plan, spec, pairs, seed, progress, runner)
+        runs += zip(COMPARISON_SIDES, pair, strict=True)
+        if any(run.record.is_interrupted for run in pair):
             break
     folder = Path(plan.out).absolute() / plan.name
     comparison = decide_build_comparison_verdict(pairs, folder, spec.limits, plan.rate, spec.target_difference)
     _write_comparison_files(comparison, folder)
     return comparison
+
+
+def run_pair(
+    plan: Plan,
+    spec: ComparisonSpec,
+    pairs: PairedRuns,
+    seed: int,
+    progress: ProgressReporter,
+    runner: PlanRunner | None = None,
+) -> list[RunMetrics]:
+    """Returns the runs of A and B. `pairs` has the earlier ones."""
+    pair_plan = replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs))
+    records, runs = _run_both_builds(pair_plan, spec, pairs, runner), []
+    for side, own_plan, record in zip(COMPARISON_SIDES, spec.make_plans(plan), records, strict=True):
+        progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.headline}")
+        run = compute_run_performance_metrics(record, _make_plan_for_side(plan, side))
+        runs.append(replace(run, known_signatures=_find_known_signatures(record, own_plan, spec.known)))
+    return runs
 
 
 def choose_seeds(spec: ComparisonSpec, pairs: PairedRuns, progress: ProgressReporter) -> Iterator[int]:

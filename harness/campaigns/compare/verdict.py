@@ -31,6 +31,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     is_vague,
 )
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_geometric_mean
+from splitbrain.harness.campaigns.compare.headline import describe_limits, describe_speed, has_lost_speed
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
 from splitbrain.harness.campaigns.compare.violations import (
     BLAME_LEVEL,
@@ -55,7 +56,7 @@ from splitbrain.harness.util.text import format_count, join_with_and
 
 MAX_DIFFERENCES_IN_MESSAGE = 3
 MAX_FAILURES_IN_MESSAGE = 8
-# Beside violations, "is worse" reads as a verdict on them. So a figure must differ this surely to be the headline.
+# Beside violations, a figure must differ this surely to be the headline.
 ALPHA_BESIDE_VIOLATIONS = ALPHA / 10
 
 
@@ -91,6 +92,7 @@ def decide_build_comparison_verdict(
         rate=rate,
         failures=count_failures(a.failures, b.failures),
         lines=[headline, *details],
+        is_slowdown=outcome == Outcome.VIOLATION and _judge_violations(pairs)[0] != Outcome.VIOLATION,
     )
 
 
@@ -110,15 +112,20 @@ def _decide_outcome_and_lines(
     limit_statuses = check_performance_limits(a, b, ratios, limits)
     if LimitStatus.EXCEEDED in limit_statuses.values():
         outcome = Outcome.VIOLATION
-        headline = f"{headline}, and it exceeds a limit" if headline else _describe_which_build_is_better(pairs, ALPHA)
     elif LimitStatus.UNDECIDED in limit_statuses.values() or (limits and not limit_statuses):
         outcome = worst_outcome([safety, Outcome.INCONCLUSIVE])
 
     differing = [metric for metric in METRICS if ratios[metric.key].differs]
     differing.sort(key=lambda metric: metric.key != PRIMARY_METRIC)
-    alpha = ALPHA_BESIDE_VIOLATIONS if b.violation_count else ALPHA
+    about_limits = describe_limits(ratios, limits, limit_statuses) if limits else None
+    if safety != Outcome.PASS:
+        headlines = [headline, about_limits]
+    elif outcome != Outcome.PASS:
+        headlines = [about_limits, headline]
+    else:
+        headlines = [headline or _compare_violations(pairs), about_limits]
     return outcome, [
-        headline or _describe_which_build_is_better(pairs, alpha),
+        *([line for line in headlines if line] or [describe_speed(ratios)]),
         _describe_violation_counts(a, b),
         *_describe_failures(a, b),
         *_describe_repeats(b),
@@ -208,27 +215,22 @@ def _explain_too_few_conclusive_pairs(pairs: PairedRuns, pair_counts: RunCounts)
     ]
 
 
-def _describe_which_build_is_better(pairs: PairedRuns, alpha: float) -> str:
+def _compare_violations(pairs: PairedRuns) -> str | None:
+    """Returns the headline of a pass, if failures say more about the builds than speed does."""
     a, b = pairs.split_by_build()
-    ratios = estimate_metric_ratios_between_builds(pairs, alpha)
-    differing = [metric for metric in METRICS if ratios[metric.key].differs]
-    is_b_worse_by_metric = [((ratios[metric.key].value or 1) < 1) == metric.more_is_better for metric in differing]
-    excess_of_a = Excess(a.violations, b.violations)
-    better = None
-    if excess_of_a.significant or _has_significantly_more_bad_runs(a, b) or not all(is_b_worse_by_metric):
-        better = "is better"
-    elif excess_of_a.failures and not b.violation_count:
-        better = "may be better"
-
-    if _has_significantly_more_bad_runs(b, a) or any(is_b_worse_by_metric):
-        return f"{b.name} is worse in one way and {better} in another" if better else f"{b.name} is worse"
-    if better:
-        return f"{b.name} {better}"
-    if b.violation_count and not a.violation_count:
-        return f"{b.name} had only known failures"
-    if b.violation_count:
-        return "both fail, and neither is clearly worse"
-    return "no difference shown" if 0 < ratios[PRIMARY_METRIC].pairs < MIN_PAIRS else "no difference"
+    ratios = estimate_metric_ratios_between_builds(pairs, ALPHA_BESIDE_VIOLATIONS if b.violation_count else ALPHA)
+    speed, is_slower, excess_of_a = describe_speed(ratios), has_lost_speed(ratios), Excess(a.violations, b.violations)
+    if _has_significantly_more_bad_runs(b, a):
+        return (
+            f"{b.name} is worse in one way and better in another" if excess_of_a.significant else f"{b.name} is worse"
+        )
+    if excess_of_a.significant or _has_significantly_more_bad_runs(a, b):
+        return f"{speed}, but {b.name} fails less often" if is_slower else f"{b.name} is better"
+    if excess_of_a.failures and not b.violation_count:
+        return f"{speed}, but {b.name} may fail less often" if is_slower else f"{b.name} may be better"
+    if not b.violation_count or is_slower:
+        return None
+    return "both fail, and neither is clearly worse" if a.violation_count else f"{b.name} had only known failures"
 
 
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:

@@ -129,7 +129,7 @@ class TestMetrics:
     def test_slower_build_is_reported_but_passes(self) -> None:
         comparison = compare_measured_runs(*make_runs_with_slowdown(1.2))
         assert comparison.outcome == Outcome.PASS
-        assert "bug:no-dedup is worse" in comparison.message
+        assert (comparison.lines[0], comparison.verdict) == ("Slower: p50 +20 %", "pass")
         assert "latency p50 is 1.2 times that of current [1.17, 1.23]; nothing else differs" in comparison.message
 
     def test_equal_builds_report_the_smallest_detectable_difference(self) -> None:
@@ -146,7 +146,7 @@ class TestMetrics:
         runs_a, runs_b = make_runs_with_slowdown(1.016, 8)
         for run in (*runs_a, *runs_b):
             run.record.cluster = cluster
-        assert compare_measured_runs(runs_a, runs_b).message.startswith("bug:no-dedup is worse") == differs
+        assert compare_measured_runs(runs_a, runs_b).message.startswith("Slower") == differs
 
     def test_many_pairs_detect_a_small_difference_in_latency(self) -> None:
         assert "latency p50 is 1.02 times" in compare_measured_runs(*make_runs_with_slowdown(1.016, 60)).message
@@ -159,7 +159,7 @@ class TestMetrics:
 
     def test_too_few_pairs_report_the_measured_ratio_without_claiming_a_difference(self) -> None:
         message = compare_measured_runs(*make_runs_with_slowdown(3.4, 1), target_difference=0.05).message
-        assert message.startswith("no difference shown: ")
+        assert message.startswith("Undecided: p50 may be 243 % slower: ")
         assert message.endswith("the median latency was 3.43 times that of A, but a verdict needs 8 pairs of runs")
 
     def test_interval_over_orders_of_magnitude_is_not_printed(self) -> None:
@@ -172,7 +172,7 @@ class TestMetrics:
         comparison = decide_build_comparison_verdict(
             replace(pair_up_runs(*make_runs_with_slowdown(1.2)), b=build), tmp_path, {}
         )
-        assert comparison.message.startswith("B is worse: neither A nor B")
+        assert comparison.message.startswith("Slower: p50 +20 %: neither A nor B")
         assert format_comparison_table(comparison)[0][2] == f"B: {build}"
 
     def test_message_lists_three_differences_starting_with_the_primary_metric(self) -> None:
@@ -193,10 +193,10 @@ class TestMetrics:
 
     def test_headline_distinguishes_significant_from_possible_differences(self) -> None:
         fast, slow = make_runs_with_slowdown(1.2)
-        assert compare_measured_runs(fast, slow).message.startswith("bug:no-dedup is worse: ")
-        assert compare_measured_runs(slow, fast).message.startswith("bug:no-dedup is better: ")
+        assert compare_measured_runs(fast, slow).message.startswith("Slower: p50 +20 %: ")
+        assert compare_measured_runs(slow, fast).message.startswith("Faster: p50 -17 %: ")
         fast[0] = make_measured_run(STALE)
-        assert "is worse in one way and may be better in another: " in compare_measured_runs(fast, slow).message
+        assert " %, but bug:no-dedup may fail less often" in compare_measured_runs(fast, slow).message
 
 
 class TestLimits:
@@ -222,7 +222,7 @@ class TestLimits:
             run.metrics.update(availability=0.01, p50=900.0)
         comparison = compare_measured_runs(runs_a, runs_b, p50=0.2)
         assert comparison.outcome == Outcome.VIOLATION
-        assert "is worse: " in comparison.message
+        assert comparison.lines[0] == "Worse: more runs were mostly unavailable"
         assert "current was mostly unavailable in 0 of 20 runs, bug:no-dedup in 10 of 20" in comparison.message
 
         one_unavailable_run = [*runs_b[:1], *runs_b[10:], *runs_a[11:]]
@@ -254,4 +254,32 @@ class TestLimits:
             run.metrics["availability"] *= 0.8 + 0.001 * index
         comparison = compare_measured_runs(runs_a, runs_b, availability=0.1)
         assert comparison.outcome == Outcome.VIOLATION
-        assert "is worse" in comparison.message
+        assert comparison.lines[0] == "Worse: availability -20 %, limit 10 %"
+
+
+class TestHeadline:
+    @pytest.mark.parametrize(
+        "slowdown, limits, verdict, headline",
+        [
+            (1.41, {"p50": 0.1}, "failed", "Slower: p50 +41 %, limit 10 %"),
+            (1.21, {"p50": 0.2, "cpu": 0.1}, "inconclusive", "Undecided: p50 may be 21 % slower, limit 20 %"),
+            (1.05, {"p50": 0.2}, "pass", "Within the limit: p50 +5 %, limit 20 %"),
+            (1.41, {"cpu": 0.1}, "pass", "Within the limit: cpu +0 %, limit 10 %"),
+            (1.21, {}, "pass", "Slower: p50 +21 %"),
+            (1.0, {}, "pass", "no difference shown in latency or throughput"),
+        ],
+    )
+    def test_fewer_written_bytes_never_make_a_build_better(self, slowdown, limits, verdict, headline):
+        runs_a, runs_b = make_runs_with_slowdown(slowdown)
+        for run in runs_b:
+            run.metrics["written"] *= 0.94
+        comparison = compare_measured_runs(runs_a, runs_b, **limits)
+        assert (comparison.verdict, comparison.lines[0]) == (verdict, headline)
+
+    def test_violation_comes_before_a_slowdown(self):
+        runs_a, runs_b = make_runs_with_slowdown(1.41)
+        runs_b[0] = replace(runs_b[0], record=make_measured_run(STALE, seed=runs_b[0].record.seed).record)
+        comparison = compare_measured_runs(runs_a, runs_b, p50=0.1)
+        assert comparison.verdict == "violation"
+        assert "stale-read" in comparison.lines[0]
+        assert comparison.lines[1] == "Slower: p50 +41 %, limit 10 %"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 
 import pytest
@@ -41,7 +42,9 @@ def test_second_bug_in_half_of_the_runs_fails_the_comparison() -> None:
 
 def test_failing_build_is_not_blamed_against_itself() -> None:
     comparisons = [simulate_comparison(FIRST_BUG, FIRST_BUG, Random(seed)) for seed in seeds(100)]
-    blamed = [each for each in comparisons if each.outcome == Outcome.VIOLATION or "is worse" in each.lines[0]]
+    blamed = [
+        each for each in comparisons if each.outcome == Outcome.VIOLATION or re.search("is worse|Slower", each.lines[0])
+    ]
     assert len(blamed) <= 1 + len(comparisons) // 100
 
 
