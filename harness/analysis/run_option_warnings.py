@@ -61,6 +61,12 @@ def _fault_types_without_time(plan: Plan) -> list[str]:
     if plan.scheduled_faults:
         return []
     faults = generate_schedule(
-        plan.seed, plan.faults, plan.topology, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
+        plan.seed,
+        plan.faults,
+        plan.topology,
+        plan.baseline_ns,
+        plan.faults_end_ns,
+        plan.time_scale,
+        version=plan.schedule_version,
     )
     return sorted({parse_fault_type_from_name(name) for name in plan.faults} - {fault.family for fault in faults})

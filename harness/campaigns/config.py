@@ -62,6 +62,7 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     skip_adapter_check: bool = False
     skip_requests: tuple[str, ...] = ()
     vary_load: tuple[str, ...] = ()
+    schedule_version: int | UnsetType = UNSET
 
 
 class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

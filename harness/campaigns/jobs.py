@@ -46,6 +46,7 @@ from splitbrain.harness.runner.classification import (
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.search.named_coverage import sum_named_faults
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
@@ -316,6 +317,7 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
     summary.operations = {
         name: sum(row.operations[index] for row in rows) for index, name in enumerate(("ok", "fail", "info"))
     }
+    summary.named_faults = sum_named_faults(record.named_faults for record in records)
     summary.simulated_seconds = sum(row.simulated_seconds for row in rows)
     summary.wall_seconds = round(time.monotonic() - started, 3)
     summary.command = format_rerun_command_outside_campaign(replace(job.plan, block=len(rows)))

@@ -21,6 +21,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration_seconds, read_campaign
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import (
+    CHAOS,
     FIELDS_DRAWN_BY_CHAOS,
     Plan,
     copy_plan_with_workloads,
@@ -33,10 +34,12 @@ from splitbrain.harness.config.rerun_command import format_non_default_settings_
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import rebase_file_paths
 from splitbrain.harness.faults.catalog import expand_short_fault_name
+from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.revision_simulator import is_build_from_other_git_revision
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
+from splitbrain.harness.util.text_files import read_user_text
 
 MAX_JOBS = 100_000
 # With `seeds = "fresh"`, a test configuration gets a new range of consecutive seeds in every campaign. This is the size
@@ -46,6 +49,7 @@ FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
 SETTINGS_SEPARATOR = re.compile(r",\s*(?=[^,=]+=)")
 FRESH_SEEDS_PER_SIMULATED_JOB = 50
+MATRIX_HEADER = re.compile(r"(?m)^\s*\[\[\s*matrix\s*\]\](.*)")
 
 
 class Cell(msgspec.Struct, frozen=True):
@@ -160,11 +164,13 @@ def _load_regression_cells(campaign: Campaign, file: Path) -> list[Cell]:
     path = file.parent / campaign.regressions
     if not campaign.regressions or not path.exists():
         return []
-    cells = _generate_cells(read_campaign(path), campaign.name, path)
+    cells = _generate_cells(read_campaign(path), campaign.name, path, are_regressions=True)
     return [replace(cell, regression=True, min_runs=cell.count) for cell in cells]
 
 
-def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterator[Cell]:
+def _generate_cells(
+    campaign: Campaign, folder_name: str, file: Path, *, are_regressions: bool = False
+) -> Iterator[Cell]:
     """Yields a configuration for each `[[scenario]]` table, and then for each combination in a `[[matrix]]` table."""
     for entry in campaign.scenario:
         path = relative_to_cwd(file.parent / entry.file)
@@ -172,9 +178,21 @@ def _generate_cells(campaign: Campaign, folder_name: str, file: Path) -> Iterato
             raise UsageError(f"{file} names the scenario {path}, and there is no such file")
         plan = load_run_or_scenario_to_replay(Path(), path).scenario.plan
         yield Cell(replace(plan, out="", block=1), entry.times, scenario=path)
-    for matrix in campaign.matrix:
+    for index, matrix in enumerate(campaign.matrix):
+        version = matrix.schedule_version
+        if version is msgspec.UNSET:
+            is_kept = isinstance(matrix.seeds, tuple) and (are_regressions or _was_added_by_keep(matrix, file, index))
+            version = 1 if is_kept else SCHEDULE_VERSION  # `keep` has written no version up to release 1.2.
         for plan in _expand_matrix(matrix, file.parent):
-            yield _make_cell_with_seeds(matrix, plan, folder_name)
+            has_named_faults = plan.faults and CHAOS not in plan.faults
+            own_plan = replace(plan, schedule_version=version) if has_named_faults else plan
+            yield _make_cell_with_seeds(matrix, own_plan, folder_name)
+
+
+def _was_added_by_keep(matrix: Matrix, file: Path, index: int) -> bool:
+    """`keep` writes one seed, and the failure's signature as a comment."""
+    headers = MATRIX_HEADER.findall(read_user_text(file)) if len(matrix.seeds) == 1 and file.is_file() else []
+    return index < len(headers) and headers[index].startswith(" # ")
 
 
 def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:

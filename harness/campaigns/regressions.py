@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
 from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.config.node_counts import parse_node_counts
+from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
@@ -42,7 +44,13 @@ LIST_KEY_BY_OPTION = {
     "--system": "systems",
     "--faults": "faults",
 }
-NUMBER_KEY_BY_OPTION = {"--time": "time", "--nodes": "nodes", "--rate": "rate", "--concurrency": "concurrency"}
+NUMBER_KEY_BY_OPTION = {
+    "--time": "time",
+    "--nodes": "nodes",
+    "--rate": "rate",
+    "--concurrency": "concurrency",
+    "--schedule-version": "schedule_version",
+}
 OUTPUT_OPTIONS = {"--out", "--name"}  # These options only choose where results go, so a regression test omits them.
 SCHEMA_BY_TABLE = {"matrix": Matrix, "scenario": ScenarioEntry}
 
@@ -88,7 +96,9 @@ def save_failure_as_regression_test(source: Path, file: Path) -> str:
             entry = _make_entry_for_run(source, file)
         else:
             entry = _make_entry_for_scenario(source / SCENARIO_FILE if source.is_dir() else source, file)
-        if msgspec.convert(entry.values, SCHEMA_BY_TABLE[entry.table]) in (*campaign.matrix, *campaign.scenario):
+        tables = [replace(matrix, schedule_version=matrix.schedule_version or 1) for matrix in campaign.matrix]
+        table = msgspec.convert(entry.values, SCHEMA_BY_TABLE[entry.table])
+        if table in (*tables, *campaign.matrix, *campaign.scenario):
             return ""
         # The comment may quote a node's output. It is escaped because TOML forbids control characters in comments.
         lines = [f"[[{entry.table}]] # {escape_single_line(entry.comment)}"]
@@ -119,6 +129,9 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     if not should_track_faults_across_runs(stored.plan) and (
         matrix := _convert_command_to_matrix(hide_secrets_in_arguments(shlex.split(stored.command)))
     ):
+        if stored.plan.faults and CHAOS not in stored.plan.faults:
+            plan = msgspec.json.decode((run / "run.json").read_bytes())["plan"]
+            matrix["schedule_version"] = plan.get("schedule_version", 1)  # Releases up to 1.2 have stored none.
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
         return _RegressionEntry("matrix", matrix, " ".join(compute_violation_signatures(stored.findings)))

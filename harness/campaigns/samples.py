@@ -56,6 +56,15 @@ def _name_setup(plan: Plan, peers: Sequence[Plan]) -> str:
     build = plan.build if any(peer.build != plan.build for peer in peers) else usual.build
     options = omit_secret_settings(each for each in plan.options if any(each not in peer.options for peer in peers))
     label = format_campaign_configuration_label(
-        replace(plan, build=build, options=options, seconds=usual.seconds, block=usual.block)
+        replace(
+            plan,
+            build=build,
+            options=options,
+            seconds=usual.seconds,
+            block=usual.block,
+            schedule_version=usual.schedule_version,
+        )
     )
-    return f"{label}, planner {PLANNER_VERSION}" if CHAOS in plan.faults else label
+    if CHAOS in plan.faults:
+        return f"{label}, planner {PLANNER_VERSION}"
+    return f"{label}, schedule version {plan.schedule_version}" if plan.faults and plan.schedule_version > 1 else label

@@ -41,6 +41,7 @@ from splitbrain.harness.commands.run_options import (
     PropertiesOption,
     RateOption,
     ScheduleOption,
+    ScheduleVersionOption,
     SeedOption,
     SeedsOption,
     SetOption,
@@ -165,6 +166,7 @@ def run_store_test(
     out: ResultsOption = DEFAULT_PLAN.out,
     name: FolderNameOption = DEFAULT_PLAN.name,
     json: JsonOption = False,
+    schedule_version: ScheduleVersionOption = DEFAULT_PLAN.schedule_version,
 ) -> None:
     if story:
         _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
@@ -189,6 +191,7 @@ def run_store_test(
         out=out,
         name=name,
         strategy=strategy,
+        schedule_version=schedule_version,
         promises=parse_consistency_model(consistency) if consistency else DEFAULT_PLAN.promises,
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,

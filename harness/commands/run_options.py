@@ -126,6 +126,14 @@ ScheduleOption = Annotated[
         help="Take the faults from another run's schedule.json, or from a file that you write (docs/schedules.md).",
     ),
 ]
+ScheduleVersionOption = Annotated[
+    int,
+    typer.Option(
+        metavar="N",
+        rich_help_panel="Faults",
+        help="With named faults: 1 gives each seed the faults that it had up to release 1.2.",
+    ),
+]
 StrategyOption = Annotated[
     str,
     typer.Option(help=f"With --cluster sim --faults chaos: {', '.join(STRATEGIES)}. Default: chosen by the seed."),

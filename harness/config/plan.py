@@ -17,6 +17,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     list_all_fault_variants,
 )
+from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
 from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
@@ -188,6 +189,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     avoided: tuple[tuple[str, str], ...] = ()
     kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.
     kept_requests: tuple[str, ...] = ()  # likewise
+    schedule_version: int = SCHEDULE_VERSION
 
     @property
     def opening_seconds(self) -> float:

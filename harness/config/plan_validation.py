@@ -39,7 +39,7 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crashes.crash import CRASH
-from splitbrain.harness.faults.fault_type import NEEDS_REAL_NODES, NOT_SIMULATED
+from splitbrain.harness.faults.fault_type import NEEDS_REAL_NODES, NOT_SIMULATED, SCHEDULE_VERSION
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
     SIDE_SEPARATOR,
@@ -94,6 +94,7 @@ def validate_plan(plan: Plan) -> Plan:
     _require_value_in_range("--rate", plan.rate, 0, 100_000)
     _require_value_in_range("--concurrency", plan.concurrency, 1, MAX_CONCURRENCY)
     _require_value_in_range("--seed", plan.seed, 0, MAX_SEEDS)
+    _require_value_in_range("--schedule-version", plan.schedule_version, 1, SCHEDULE_VERSION)
     # Simulated chaos also draws faults for clusters that are too small to serve under them.
     if CHAOS not in plan.faults and not (plan.schedule and plan.cluster == "sim"):
         _validate_cluster_size(plan)

@@ -19,6 +19,7 @@ COMMAND_FIELDS = (
     "workloads",
     "schedule",
     "faults",
+    "schedule_version",
     "seconds",
     "rate",
     "concurrency",

@@ -99,6 +99,7 @@ def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -
             plan.faults_end_ns,
             plan.time_scale,
             on_real_nodes=not capabilities.runs_nodes_in_process,
+            version=plan.schedule_version,
         )
     elif capabilities.controls_environment:
         return _generate_chaos_with_environment(plan)

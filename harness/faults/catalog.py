@@ -96,7 +96,13 @@ NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() 
 
 DATA_LOSING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.needs_durable_store)
 
-LEADERLESS_KIND_NAMES = {"isolate-leader": "isolate", "leaders-apart": "partial", "slow-leader": "slow-one"}
+LEADERLESS_KIND_NAMES = {
+    "isolate-leader": "isolate",
+    "leaders-apart": "partial",
+    "leader-hears-not": "deaf",
+    "leader-unheard": "mute",
+    "slow-leader": "slow-one",
+}
 """Maps fault subtypes whose names mention a leader to the names that reports show for a leaderless store."""
 
 SIM_CHAOS_TYPES = tuple(name for name, fault_type in FAULT_TYPES.items() if fault_type.sample_for_chaos)

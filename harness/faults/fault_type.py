@@ -38,6 +38,8 @@ is impossible on real nodes, returns (None, reason).
 """
 
 
+SCHEDULE_VERSION = 2  # of the faults that a seed gives for `--faults NAMES`; see `scheduling/schedule.py`
+
 VARIANT_PARAMETER = "card"
 """The key in `Fault.parameters` that holds the part of the fault's name after the type: `db:one` for `kill:db:one`.
 
@@ -86,8 +88,7 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
     # `sample_variant(variant, rng, number)` chooses the targets and parameters of one fault. For example, if the second
     # kill of a run is `kill:leader`, then `variant` is "leader" and `number` is 2.
     sample_variant: Callable[[str, Random, int], SampledFault] = _use_variant_as_target
-    # The variants of the fault that run first, so that even a short run includes them. A variant is the part after the
-    # colon, such as `leader` in `kill:leader`.
+    # The variants that find the most bugs. They come early, so that even a short run includes most of them.
     opening_variants: tuple[str, ...] = ("leader",)
     # The variant to use when a run needs a fault that hits the leader, such as `isolate-leader` for partitions.
     leader_variant: str = "leader"

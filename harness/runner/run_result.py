@@ -35,6 +35,7 @@ from splitbrain.harness.record.client_errors import ClientError, list_most_frequ
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.text.findings import format_findings_as_lines, name_violation
 from splitbrain.harness.search.fault_coverage import SearchCoverage
+from splitbrain.harness.search.named_coverage import count_named_faults, sum_named_faults
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import SECOND
@@ -88,6 +89,7 @@ class RunResult(msgspec.Struct):
     # These two fields are empty unless the store has several kinds of node (roles).
     roles: list[RoleLayout] = []
     faults_by_role: FaultsByRole = {}
+    named_faults: dict[str, int] = {}  # how many took effect, for each kind that `--faults NAMES` allows
     omitted_requests: list[str] = []  # the kinds of request that the search left out in this run
     observation: Observation | None = None  # None for simulated runs, and for those of earlier releases
 
@@ -155,6 +157,7 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         crash_points=log.faults.crash_points,
         roles=list(log.plan.roles),
         faults_by_role=count_faults_by_role(log),
+        named_faults=count_named_faults(log),
     )
     if log.capabilities.is_deterministic:
         result.simulated_seconds, result.trace_hash = log.times.simulated_ns / SECOND, log.ending.trace_hash
@@ -183,6 +186,13 @@ def summarize_caveats(results: Sequence[RunResult]) -> list[str]:
     if passed and omitted:
         lines.append(f"kinds of request not tested (left out by the search in every run): {join_with_and(omitted)}")
     return lines
+
+
+def describe_untried_faults(results: Sequence[RunResult]) -> list[str]:
+    """Returns a caveat for many runs together, or none. A single run is too short to try every kind."""
+    counts = sum_named_faults(result.named_faults for result in results)
+    untried = [kind for kind, count in counts.items() if not count]
+    return [f"kinds of fault that no run has tried: {join_with_and(untried)}"] if untried else []
 
 
 def _count_caveats(caveats_by_run: Sequence[Sequence[str]]) -> list[str]:

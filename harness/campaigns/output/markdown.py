@@ -21,7 +21,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.templates import render_markdown_document
 from splitbrain.harness.runner.classification import count_unjudged
-from splitbrain.harness.runner.run_result import RunResult, summarize_caveats
+from splitbrain.harness.runner.run_result import RunResult, describe_untried_faults, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
 
@@ -141,7 +141,11 @@ def summarize_caveats_by_store(report: CampaignReport) -> dict[str, list[str]]:
     records_by_store: dict[str, list[RunResult]] = {}
     for cell, records in zip(report.metadata.cells, report.results.records_by_cell, strict=True):
         records_by_store.setdefault(cell.plan.target_name, []).extend(records)
-    return {store: caveats for store, records in records_by_store.items() if (caveats := summarize_caveats(records))}
+    return {
+        store: caveats
+        for store, records in records_by_store.items()
+        if (caveats := [*describe_untried_faults(records), *summarize_caveats(records)])
+    }
 
 
 def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:

@@ -3,8 +3,8 @@
 Purely random faults often cancel each other out. For example, isolating a leader tests nothing if another fault kills
 that leader at once. So the schedule follows these rules:
 
-- Important faults, such as killing the leader, come first. The others follow in random order without repetition, so
-  that even a short run includes most of them.
+- Important faults, such as killing the leader, come early, in an order that the seed chooses (`openings.py`). The
+  others follow without repetition, so that even a short run includes most of them.
 - Faults of different types may overlap, but faults of one type never do.
 - Some kills are delayed so that they happen during a partition; see `PARTITION_RULE_BY_KILL_VARIANT`.
 - Faults that no consensus protocol survives are never generated. Examples are a lying fsync, and a node that returns
@@ -12,12 +12,17 @@ that leader at once. So the schedule follows these rules:
 
 All faults here start and end at fixed times. `triggers.py` handles faults that start at an event. A store with several
 roles, such as an app and a cache, uses `roles.py` instead.
+
+Rates of failures hold for one version of these rules, and a regression that was kept as a seed needs its own. So raise
+`SCHEDULE_VERSION` with any change to the schedules, and keep the earlier ones. In version 1, every seed has the same
+opening.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -29,11 +34,12 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
+from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION, SchedulePolicy, shuffled_copy
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_fault_type
+from splitbrain.harness.faults.scheduling.openings import BACK_TO_BACK_VARIANTS, vary_first_round
 from splitbrain.harness.faults.scheduling.roles import generate_round_robin_fault_schedule
 from splitbrain.harness.topology import Topology
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 
 class KillDuringPartition(msgspec.Struct, frozen=True):
@@ -62,10 +68,10 @@ PARTITION_RULE_BY_KILL_VARIANT = {
 # The longest that a kill may be postponed to make it coincide with a partition, as a fraction of the time available for
 # faults.
 MAX_KILL_WAIT_SHARE = 0.25
+MIN_PARTITIONS_TO_SPARE_ONE = 3
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Every schedule begins with the same faults, so short runs would all test the same thing. For variety, a short run uses
-# its seed to pick the last fault of each type.
+# A very short run has no room to vary its opening, so its seed picks the last fault of each type.
 #
 # A run counts as short if its time for faults is below one of these limits. The first limit applies to fault types that
 # occur several times in the run, and the second to types that occur only once.
@@ -74,9 +80,6 @@ VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # The minimum gap between two node-killing faults of different types, such as a kill and a power cut. It gives the
 # cluster time to elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
-# `leaders-apart` starts the moment that `isolate-leader` ends. First the old leader is cut off from all nodes, and then
-# only from the new leader. With no gap in between, the old leader never hears from the new one.
-BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
 
 
 @dataclass(frozen=True)
@@ -87,6 +90,7 @@ class _ScheduleSettings:
     start_ns: int
     end_ns: int
     on_real_nodes: bool
+    version: int
 
     @property
     def period_ns(self) -> int:
@@ -102,6 +106,7 @@ def generate_schedule(
     time_scale: float = 1.0,
     *,
     on_real_nodes: bool = False,
+    version: int = SCHEDULE_VERSION,
 ) -> tuple[Fault, ...]:
     """Returns the faults of one run between `start_ns` and `end_ns`, sorted by their start.
 
@@ -113,9 +118,11 @@ def generate_schedule(
     """
     if time_scale != 1.0:
         period_ns = round((end_ns - start_ns) / time_scale)
-        unscaled = generate_schedule(seed, fault_names, topology, 0, period_ns, on_real_nodes=on_real_nodes)
+        unscaled = generate_schedule(
+            seed, fault_names, topology, 0, period_ns, on_real_nodes=on_real_nodes, version=version
+        )
         return _map_fault_times(unscaled, lambda time_ns: start_ns + round(time_ns * time_scale))
-    settings = _ScheduleSettings(seed, fault_names, topology, start_ns, end_ns, on_real_nodes)
+    settings = _ScheduleSettings(seed, fault_names, topology, start_ns, end_ns, on_real_nodes, version)
     # Partitions are generated first (in catalog order), because kills are timed to happen during partitions.
     named_types = set(map(parse_fault_type_from_name, fault_names))
     fault_types = [name for name in SCHEDULABLE_TYPES if name in named_types]
@@ -235,13 +242,26 @@ def _generate_timeline(
     mean_cycle_ns = round((sum(timing.gap_seconds) + sum(timing.duration_seconds)) / 2 * SECOND)
     first_delay_ns = min(timing.first_delay_seconds * SECOND, timing.max_first_delay_share * settings.period_ns)
     at_ns = settings.start_ns + round(first_delay_ns + rng.uniform(*FIRST_FAULT_JITTER_SECONDS) * SECOND)
+    if (
+        settings.version > 1
+        and fault_type == "kill"
+        and [each.kind for each in partitions[:2]] == BACK_TO_BACK_VARIANTS
+    ):
+        at_ns = min(at_ns, _start_time_ns(partitions[1]))  # The kill of the followers must not miss it.
+    spared = _select_spared_partition(settings, fault_type, partitions)
+    partitions = [partition for partition in partitions if partition not in spared]
     upcoming_variants: list[str] = []
     number = 0
     while True:
         number += 1
         if not upcoming_variants:
             upcoming_variants = policy.draw_round(rng, is_first_round=number == 1)
+            if number == 1 and settings.version > 1:
+                slots = (settings.end_ns - at_ns) // mean_cycle_ns
+                upcoming_variants = vary_first_round(settings.seed, fault_type, policy, upcoming_variants, slots)
         duration_ns = round(rng.uniform(*timing.duration_seconds) * SECOND)
+        if fault_type == "kill" and settings.version > 1:
+            upcoming_variants.sort(key=partial(_rank_kill, policy, partitions, at_ns, duration_ns, mean_cycle_ns))
         is_probably_last = at_ns + duration_ns + mean_cycle_ns > settings.end_ns
         if is_probably_last and (variant := _last_variant_of_short_run(settings, policy, number, upcoming_variants[0])):
             upcoming_variants = [variant]
@@ -249,7 +269,7 @@ def _generate_timeline(
         if fault_type == "kill" and (rule := PARTITION_RULE_BY_KILL_VARIANT.get(upcoming_variants[0])):
             latest_ns = at_ns + round(MAX_KILL_WAIT_SHARE * settings.period_ns)
             at_ns, cooldown_end_ns = _align_kill_with_partition(rule, rng, at_ns, latest_ns, duration_ns, partitions)
-        for outage in outages:
+        for outage in sorted([*outages, *spared], key=_start_time_ns):
             recovered_ns = _end_time_ns(outage) + GAP_BETWEEN_OUTAGES_NS
             if _start_time_ns(outage) < at_ns + duration_ns and at_ns < recovered_ns:
                 at_ns = recovered_ns
@@ -266,13 +286,32 @@ def _generate_timeline(
         upcoming_variants.pop(0)
 
 
+def _select_spared_partition(settings: _ScheduleSettings, fault_type: str, partitions: Sequence[Fault]) -> list[Fault]:
+    """Returns the first one that isolates the leader. No node is killed then, since only a live leader can do harm."""
+    if settings.version == 1 or fault_type not in NODE_KILLING_TYPES or len(partitions) < MIN_PARTITIONS_TO_SPARE_ONE:
+        return []
+    return [each for each in partitions if each.kind in {"halves", "isolate-leader"} and "leader" in each.targets][:1]
+
+
+def _rank_kill(
+    policy: SchedulePolicy, partitions: Sequence[Fault], at_ns: int, duration_ns: int, cycle_ns: int, variant: str
+) -> int:
+    """Puts a kill of the opening first if its partition is due before the next kill would end, and last if later."""
+    rule = PARTITION_RULE_BY_KILL_VARIANT.get(variant)
+    if rule is None or variant not in policy.opening_variants:
+        return 0
+    kill_ns, _ = _find_time_in_partition(rule, round(rule.offset_seconds[1] * SECOND), at_ns, duration_ns, partitions)
+    if kill_ns == NEVER_NS:
+        return 0
+    return -1 if kill_ns <= at_ns + cycle_ns else 1
+
+
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
     """Returns which fault should come last in a short run, such as "all" for a kill of all nodes.
 
-    Every schedule begins with the same faults, so short runs would all be alike. To vary them, the last fault depends
-    on the seed. Returns None for a long run, which has enough variety anyway.
+    Returns None for a longer run, which has enough variety anyway.
     """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
@@ -304,10 +343,16 @@ def _align_kill_with_partition(
     fits into no partition, returns (`earliest_ns`, 0).
     """
     offset_ns = round(rng.uniform(*rule.offset_seconds) * SECOND)
+    kill_ns, next_ns = _find_time_in_partition(rule, offset_ns, earliest_ns, duration_ns, partitions)
+    return (kill_ns, next_ns) if kill_ns <= latest_ns else (earliest_ns, 0)
+
+
+def _find_time_in_partition(
+    rule: KillDuringPartition, offset_ns: int, earliest_ns: int, duration_ns: int, partitions: Sequence[Fault]
+) -> tuple[int, int]:
     margin_ns = round(rule.partition_margin_seconds * SECOND)
     for partition in partitions:
         kill_ns = max(earliest_ns, _start_time_ns(partition) + offset_ns)
-        fits_inside = kill_ns + duration_ns + margin_ns <= _end_time_ns(partition)
-        if partition.kind in rule.partition_kinds and kill_ns <= latest_ns and fits_inside:
+        if partition.kind in rule.partition_kinds and kill_ns + duration_ns + margin_ns <= _end_time_ns(partition):
             return kill_ns, _end_time_ns(partition) + round(rule.cooldown_seconds * SECOND)
-    return earliest_ns, 0
+    return NEVER_NS, 0

@@ -102,6 +102,23 @@ def test_rate_is_learnt_again_for_a_new_planner(tmp_path, monkeypatch):
     assert mark(tmp_path).rates[-1].failed == 40
 
 
+@pytest.mark.parametrize("version, outcome", [(1, "violation"), (2, "pass")])
+def test_rate_holds_for_one_version_of_the_schedules(tmp_path, version, outcome):
+    run_night(tmp_path, [STALE], schedule_version=1)
+    assert "version" not in mark(tmp_path).rates[0].setup  # as release 1.2 has named it
+    report = run_night(tmp_path, [STALE] * 40, schedule_version=version)
+    assert report.outcome == outcome
+    assert any("no usual rate" in warning for warning in read_group(report)["warnings"]) == (version == 2)
+
+
+@pytest.mark.sampled(every=2)
+@pytest.mark.parametrize("faults, untried", [("partition", True), ("partition:halves", False)])
+def test_green_night_lists_the_kinds_of_fault_that_it_never_tried(tmp_path, faults, untried):
+    matrix = Matrix("fresh 2", clusters=("sim",), faults=(faults,), nodes=3, time=10, rate=100)
+    report = fake.run_fake_campaign(tmp_path / "results", None, Campaign("nightly", (matrix,)), file_folder=tmp_path)
+    assert ("kinds of fault that no run has tried: partition:" in (report.folder / "summary.md").read_text()) == untried
+
+
 def test_mark_of_an_earlier_release_gets_a_warning_and_by_its_id_a_rate(tmp_path):
     (tmp_path / "known.toml").write_text('[[failure]]\nsignature = "stale-read"\n')
     report = run_night(tmp_path, [STALE] * 3, 3)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import zlib
 
 import msgspec
 import pytest
@@ -21,13 +22,19 @@ from splitbrain.harness.faults.network.partition import COMMON_PARTITION_KINDS
 from splitbrain.harness.faults.process.kill import KILL_VARIANTS
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
+from splitbrain.harness.search.named_coverage import list_named_kinds
 from splitbrain.harness.util.units import SECOND
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
-def make_schedule(seed: int, fault_names: tuple[str, ...] = SCHEDULABLE_TYPES, seconds: int = 30) -> tuple[Fault, ...]:
-    return generate_schedule(seed, fault_names, Plan(nodes=len(NODES)).topology, 3 * SECOND, (seconds - 2) * SECOND)
+def make_schedule(
+    seed: int, fault_names: tuple[str, ...] = SCHEDULABLE_TYPES, seconds: int = 30, **options
+) -> tuple[Fault, ...]:
+    return generate_schedule(
+        seed, fault_names, Plan(nodes=len(NODES)).topology, 3 * SECOND, (seconds - 2) * SECOND, **options
+    )
 
 
 def make_partition(kind: str, order: tuple[str, ...] = NODES, **parameters: object) -> Fault:
@@ -51,32 +58,64 @@ def test_schedule_keeps_its_partitions_after_json_round_trip() -> None:
 def test_leaving_out_one_fault_type_does_not_change_the_others() -> None:
     without_pauses = make_schedule(7, tuple(fault_type for fault_type in SCHEDULABLE_TYPES if fault_type != "pause"))
     assert without_pauses == tuple(fault for fault in make_schedule(7) if fault.family != "pause")
-    kills = [(fault.targets, fault.parameters) for fault in make_schedule(7) if fault.family == "kill"]
-    assert [(fault.targets, fault.parameters) for fault in make_schedule(7, ("kill",))][: len(kills)] == kills
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_all_nodes_are_killed_and_restarted_within_one_isolation(seed: int) -> None:
-    faults = make_schedule(seed, ("partition", "kill"))
-    isolations = [fault for fault in faults if fault.kind in {"halves", "isolate-leader", "isolate-one"}]
-    kills_of_all = [fault for fault in faults if (fault.family, fault.targets) == ("kill", ("all",))]
-    assert any(
-        isolation.at < kill.at and kill.until + SECOND // 2 < isolation.until
-        for isolation in isolations
-        for kill in kills_of_all
-    )
+@pytest.mark.parametrize("version, checksum", [(1, 1194514699), (2, 2491954229)])
+def test_schedules_of_a_version_never_change(version, checksum):
+    names = [("partition", "kill"), ("partition", "kill", "pause"), ("kill", "power", "clock"), ("restart", "delay")]
+    cases = itertools.product(range(10), names, (10, 15, 20, 30, 60))
+    assert zlib.crc32(msgspec.json.encode([make_schedule(*case, version=version) for case in cases])) == checksum
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_followers_are_killed_during_leaders_apart_and_restart_before_next_partition(seed: int) -> None:
+@pytest.mark.parametrize("first_seed", [1, 70_000_000, 4_580_140_000_000])
+def test_twenty_short_runs_try_every_kind_and_begin_differently(first_seed):
+    plan = Plan(nodes=3, seconds=20)
+    schedules = [
+        generate_schedule(seed, plan.faults, plan.topology, plan.baseline_ns, plan.faults_end_ns)
+        for seed in range(first_seed, first_seed + 20)
+    ]
+    tried = {format_fault_type_and_variant(fault) for faults in schedules for fault in faults}
+    assert tried >= set(list_named_kinds(plan))
+    assert len({faults[0].kind for faults in schedules}) >= 4
+    before_kills = [itertools.takewhile(lambda fault: fault.family != "kill", faults) for faults in schedules]
+    assert any(fault.kind == "isolate-one" for faults in before_kills for fault in faults)
+
+
+@pytest.mark.parametrize("fault_type", SCHEDULABLE_TYPES)
+def test_runs_together_have_the_kinds_that_a_night_expects(fault_type):
+    faults = [fault for seed in range(20) for fault in make_schedule(seed, (fault_type,), 20)]
+    assert set(map(format_fault_type_and_variant, faults)) == set(list_named_kinds(Plan(faults=(fault_type,))))
+
+
+def test_kind_that_runs_only_on_request_comes_first():
+    for seed in range(20):
+        first = make_schedule(seed, ("power", "power:unsynced-names"))[0]
+        assert format_fault_type_and_variant(first) == "power:unsynced-names"
+
+
+def count_runs_with(overlaps):
+    """Counts those of 100 runs in which some kill and some partition fit."""
+    schedules = [make_schedule(seed, ("partition", "kill")) for seed in range(100)]
+    return sum(any(overlaps(*pair) for pair in itertools.permutations(faults, 2)) for faults in schedules)
+
+
+def test_all_nodes_are_usually_killed_and_restarted_within_one_isolation():
+    def overlaps(kill, isolation):
+        has_kinds = kill.targets == ("all",) and isolation.kind in {"halves", "isolate-leader", "isolate-one"}
+        return has_kinds and isolation.at < kill.at and kill.until + SECOND // 2 < isolation.until
+
+    assert count_runs_with(overlaps) >= 90
+
+
+def test_followers_are_usually_killed_during_leaders_apart():
     """Guards a planted bug that shows only if the followers return to their leader before the next partition."""
-    partitions = [fault for fault in make_schedule(seed, ("partition", "kill")) if fault.family == "partition"]
-    index = next(index for index, fault in enumerate(partitions) if fault.kind == "leaders-apart")
-    kills = [fault for fault in make_schedule(seed, ("partition", "kill")) if fault.family == "kill"]
-    kill = next(fault for fault in kills if fault.targets == ("followers",))
-    # Containers need up to 1.2 s to reconnect after an isolation, and the deposed leader should reconnect first.
-    assert partitions[index].at + 1.25 * SECOND < kill.at
-    assert kill.until + SECOND // 2 < partitions[index + 1].at
+
+    def overlaps(kill, apart):
+        has_kinds = kill.targets == ("followers",) and apart.kind == "leaders-apart"
+        # Containers need up to 1.2 s to reconnect after an isolation, and the deposed leader should reconnect first.
+        return has_kinds and apart.at + 1.25 * SECOND < kill.at and kill.until < apart.until + 0.4 * SECOND
+
+    assert count_runs_with(overlaps) >= 75
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -112,11 +151,11 @@ def test_outages_of_different_fault_types_never_overlap() -> None:
 @pytest.mark.parametrize("seed", range(20))
 def test_first_isolated_leader_is_not_killed_before_it_can_do_harm(seed: int) -> None:
     """Guards a planted bug that needs a deposed leader, and that is missed if the isolated leader is killed."""
-    halves, isolation, apart = [fault for fault in make_schedule(seed) if fault.family == "partition"][:3]
-    assert [halves.kind, isolation.kind, apart.kind] == ["halves", "isolate-leader", "leaders-apart"]
-    assert (halves.targets, apart.at) == (("leader",), isolation.until)
-    early = {fault.family for fault in make_schedule(seed) if fault.at < halves.until}
-    assert early <= {"partition", "crash", "compound", "hold"}, "the others must wait until the first partition ends"
+    faults = make_schedule(seed, ("partition", "kill", "power"))
+    first = next(each for each in faults if each.kind in {"halves", "isolate-leader"} and each.targets)
+    assert not [
+        each for each in faults if each.family != "partition" and each.at < first.until and first.at < each.until
+    ]
 
 
 def test_leaders_apart_separates_only_the_leader_and_its_predecessor() -> None:
