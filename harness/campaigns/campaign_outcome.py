@@ -19,12 +19,12 @@ from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
     GroupSummary,
     SymptomSummary,
-    format_date_and_revision,
     judge_group,
 )
 from splitbrain.harness.campaigns.history.night_counts import count_combinations
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
-from splitbrain.harness.campaigns.history.records import CombinationRuns
+from splitbrain.harness.campaigns.history.onsets import find_onset
+from splitbrain.harness.campaigns.history.records import CombinationRuns, covers_signature, name_combinations
 from splitbrain.harness.campaigns.jobs import summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
@@ -39,7 +39,6 @@ from splitbrain.harness.campaigns.rates import Rise, find_rises
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
-from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
@@ -68,10 +67,20 @@ class CellComparison(msgspec.Struct, frozen=True):
     page: str  # The path of the comparison's HTML page, relative to the campaign's folder.
 
     @property
+    def headline(self) -> str:
+        return next(iter(self.comparison.lines), self.comparison.message)
+
+    @property
+    def is_slowdown(self) -> bool:
+        return self.comparison.outcome == Outcome.VIOLATION and not self.comparison.broken_by_b
+
+    @property
+    def subject(self) -> str:
+        return f"{format_campaign_configuration_label(self.cell.plan)}, against {self.comparison.a}"
+
+    @property
     def summary_line(self) -> str:
-        comparison = self.comparison
-        label = format_campaign_configuration_label(self.cell.plan)
-        return f"{label}, against {comparison.a}: {comparison.outcome}, {comparison.message}"
+        return f"{self.subject}: {self.comparison.message}"
 
 
 class CampaignReport(msgspec.Struct, frozen=True):
@@ -165,8 +174,19 @@ class CampaignReport(msgspec.Struct, frozen=True):
     @property
     def outcome(self) -> Outcome:
         """Returns the worst outcome, ignoring known failures. An incomplete campaign is at best inconclusive."""
-        outcomes = [comparison.outcome for comparison in self.compared]
-        outcomes += (self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count)
+        return worst_outcome([self._outcome_of_runs, *(comparison.outcome for comparison in self.compared)])
+
+    @property
+    def is_only_slower(self) -> bool:
+        """Whether the outcome is that of a violation only because comparisons have exceeded their limits."""
+        failed = [entry for entry in self.comparisons if entry.comparison.outcome == Outcome.VIOLATION]
+        return (
+            bool(failed) and all(entry.is_slowdown for entry in failed) and self._outcome_of_runs != Outcome.VIOLATION
+        )
+
+    @property
+    def _outcome_of_runs(self) -> Outcome:
+        outcomes = [self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count]
         outcomes += (judge_failure(is_unexplained=rise.is_unexplained) for rise in self.rises)
         if not self.ended or self.missing_clusters or self.has_skipped_matrix:
             outcomes.append(Outcome.INCONCLUSIVE)
@@ -206,40 +226,46 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
     """
     earlier_campaigns = list(read_earlier_nights(report.folder, report.metadata.campaign))
     nights = report.gather_observations() if report.groups else []
-    samples, summaries = collect_samples(report.results), []
+    samples, all_runs, summaries = collect_samples(report.results), report.combinations, []
     for group in report.groups:
         evidence = learn_from_nights(group.signatures, nights)
         lines = [support.describe() for support in evidence.needed]
-        summary = judge_group(_summarize_group(report, group, earlier_campaigns, lines), report.known, samples)
+        summary = _summarize_group(report, group, all_runs, earlier_campaigns, lines)
+        summary = judge_group(summary, report.known, samples)
         summaries.append(replace(summary, needs=evidence.conditions, evidence=lines))
     summaries = add_covered_crashes(summaries, earlier_campaigns, report.known)
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
 
 
 def _summarize_group(
-    report: CampaignReport, group: FailureGroup, earlier_campaigns: list[CampaignSummary], evidence: list[str]
+    report: CampaignReport,
+    group: FailureGroup,
+    all_runs: list[CombinationRuns],
+    earlier_campaigns: list[CampaignSummary],
+    evidence: list[str],
 ) -> GroupSummary:
     example = group.best_bucket.example
     signature, *other_signatures = group.signatures
-    first_seen = format_date_and_revision(report.metadata.began, report.metadata.revision)
-    last_without = ""
-    campaigns_with_failure = 0
     is_outside_mark = any(sighting.describe_difference(report.known) for sighting in group.sightings)
-    for campaign in earlier_campaigns:
-        earlier_signatures = {
-            sighting.failure.signature
+
+    def had_failure(campaign: CampaignSummary) -> bool:
+        return any(
+            covers_signature(sighting.failure.signature, signature)
             for earlier_group in campaign.groups
             for sighting in earlier_group.sightings
             if not is_outside_mark or (sighting.is_observed and sighting.judge(report.known) != GroupStatus.KNOWN)
-        }
-        if not any(_covers(name, signature) for name in earlier_signatures):
-            last_without = format_date_and_revision(campaign.began, campaign.revision)
-            break
-        campaigns_with_failure += 1
-        first_seen = format_date_and_revision(campaign.began, campaign.revision)
+        )
+
+    names = name_combinations(report.metadata.cells)
+    combinations = list(dict.fromkeys(names[index] for index in group.cell_indexes))
+    tonight = [runs for runs in all_runs if runs.combination in combinations]
+    began, was_fixed = report.metadata.began, group.status == GroupStatus.BACK
+    onset = find_onset(group.signatures, began, tonight, earlier_campaigns, had_failure, was_fixed=was_fixed)
+    # No commit has planted a bug, and the beginning of a known failure is not that of its rise.
+    is_bisectable = not example.build.startswith("bug:") and group.status != GroupStatus.KNOWN
     cause = _describe_cause(example, evidence) if example.is_primary else _describe_shared_run(report, group, evidence)
     if example.is_primary and _is_cause_decided(example):
-        kept_cause = f"{cause}\nfound on {format_date_and_revision(report.metadata.began, report.metadata.revision)}"
+        kept_cause = f"{cause}\nfound on {began[:10]}"
     else:
         kept_cause = "" if is_outside_mark else _find_kept_cause(group, earlier_campaigns)
         cause = kept_cause or cause
@@ -263,15 +289,14 @@ def _summarize_group(
         cause=cause,
         kept_cause=kept_cause,
         is_primary=example.is_primary,
-        first_seen=first_seen,
-        last_without=last_without,
-        earlier_campaigns=campaigns_with_failure,
+        first_seen=onset.first_seen,
+        last_without=onset.last_without,
+        earlier_campaigns=onset.earlier_nights,
+        combinations=combinations,
+        since=onset.describe(),
+        commit_range=onset.commit_range if is_bisectable else None,
         renamed_signatures=sorted(pair for pair in report.results.renamed_signatures if pair[1] in group.signatures),
     )
-
-
-def _covers(signature: str, other: str) -> bool:
-    return match_failure(Failure(signature), Failure(other)) is Match.SAME
 
 
 def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
@@ -358,14 +383,16 @@ def find_disappeared_failures(
 ) -> list[tuple[GroupSummary, CampaignSummary]]:
     """Returns the failures that the previous campaign had and this one does not.
 
-    Each failure is paired with the previous campaign's summary.
+    Each failure is paired with the previous campaign's summary. One whose combinations did not run is left out.
     """
     previous = next(read_earlier_nights(report.folder, report.metadata.campaign), None)
     if previous is None:
         return []
     current_signatures = {signature for group in groups for signature in group.all_signatures}
+    ran = {runs.combination for runs in report.combinations if runs.judged}
     return [
         (group, previous)
         for group in previous.groups
-        if not any(_covers(group.signature, signature) for signature in current_signatures)
+        if not group.combinations or ran.intersection(group.combinations)
+        if not any(covers_signature(group.signature, signature) for signature in current_signatures)
     ]

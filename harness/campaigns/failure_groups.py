@@ -90,10 +90,10 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # exists.
     scenario: str = ""
     story: tuple[str, ...] = ()
-    # The date and Splitbrain's revision of the first campaign in the current streak of campaigns with this failure.
+    # The start and the build of the first campaign in the current streak of campaigns with this failure.
     first_seen: str = ""
-    last_without: str = ""  # the same, of the last campaign that did not have this failure.
-    # The number of consecutive earlier campaigns that also had this failure.
+    last_without: str = ""  # the same, of the last one before it that ran its combinations on another build
+    # The number of earlier campaigns in that streak.
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # The user's note from the list of known failures.
@@ -109,6 +109,9 @@ class GroupSummary(msgspec.Struct, frozen=True):
     kept_cause: str = ""  # what the latest experiment that decided has shown, in this night or an earlier one
     is_primary: bool = True  # whether the report of `run` is about this failure
     is_unexplained: bool = False  # whether the runs that give it its status prove no violation
+    combinations: list[str] = []  # in which it occurred, as the history names them
+    since: list[str] = []  # what the history says about its beginning, the first sighting first
+    commit_range: tuple[str, str] | None = None  # a commit whose nights lacked it, and the first one that had it
 
     @property
     def remarks(self) -> list[str]:
@@ -168,6 +171,7 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     not_run: list[str] = []
     # Release 1.2 and earlier did not store the rest. history/nights.py derives it from their other files.
     outcome: Outcome | None = None
+    is_only_slower: bool = False  # whether nothing but the limits of comparisons failed it
     headline: str = ""
     duration_seconds: float = 0.0
     combinations: list[CombinationRuns] = []
@@ -237,10 +241,6 @@ def _list_unnamed_settings(sighting: TargetSighting, known: Sequence[KnownFailur
     settings = sighting.target.settings
     left_out = select_settings(settings, {name for entry in entries for name in entry.any_value})
     return set(settings).difference(left_out, *(entry.seen_with.settings for entry in entries))
-
-
-def format_date_and_revision(began: str, revision: str) -> str:
-    return f"{began[:10]} (Splitbrain {revision[:12]})" if revision else began[:10]
 
 
 def list_campaign_folders(results: Path, name: str) -> list[Path]:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
 from splitbrain.harness.campaigns.jobs import JobResult, format_failures
@@ -34,20 +35,21 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     cells: tuple[Cell, ...]
     # The number of planned jobs. It leaves out tests that have no fixed number of seeds and run until the time is up.
     planned_jobs: int = msgspec.field(name="asked")
-    revision: str = ""  # This is the git revision of Splitbrain.
-    dirty: bool = False  # Whether Splitbrain's git working tree had uncommitted changes.
+    revision: str = ""  # of Splitbrain, and so of the built-in store
+    dirty: bool = False  # whether the built-in store had uncommitted changes
     known_failures_file: str = msgspec.field(default="", name="known")
     budget_seconds: float = msgspec.field(default=0.0, name="seconds")  # 0 means that there is no time budget.
     ended: bool = False
     splitbrain_version: str = ""  # Earlier releases did not record it.
 
     def describe_splitbrain(self) -> str:
-        """Returns a text such as "1.0.0, revision 9f0248c7817d". An installed Splitbrain has no revision."""
+        """Returns a text such as "1.0.0, revision 9f0248c7817d". An installed Splitbrain has no revision.
+
+        If the built-in store is tested, the revision is shown as that of its build instead.
+        """
         parts = [self.splitbrain_version] if self.splitbrain_version else []
-        if self.revision:
+        if self.revision and all(cell.plan.system != BUILTIN for cell in self.cells):
             parts.append(f"revision {self.revision[:12]}")
-            if self.dirty:
-                parts.append("with uncommitted changes")
         return ", ".join(parts) or "unknown version"
 
 

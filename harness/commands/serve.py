@@ -15,8 +15,8 @@ from splitbrain.harness.web.server import serve_until_interrupted
 
 HELP = """Show all runs in the browser, live.
 
-The pages have filters, kinds of violations, builds over time, comparisons, and the runs that are in progress. By
-default, only this machine can open them. To give others access, set an address and a password.
+The pages have the nights, failure rates by build, comparisons, filters, and the runs that are in progress. By default,
+only this machine can open them. To give others access, set an address and a password.
 
 Examples:
   splitbrain serve

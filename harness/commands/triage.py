@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from rich.markup import escape
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
+from splitbrain.harness.campaigns.bisection.record import Bisection, read_bisections
 from splitbrain.harness.campaigns.covered_crashes import add_covered_crashes
 from splitbrain.harness.campaigns.failure_groups import (
     METADATA_FILE,
@@ -40,6 +41,7 @@ from splitbrain.harness.campaigns.known_failures import (
 from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
 from splitbrain.harness.campaigns.marking import Marker, narrow_entry
 from splitbrain.harness.campaigns.observations import TargetObservations, read_earlier_observations, read_observations
+from splitbrain.harness.campaigns.output.overview import find_bisection, list_changes, suggest_steps
 from splitbrain.harness.campaigns.rates import Sample, describe_counts, describe_strays
 from splitbrain.harness.campaigns.samples import read_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
@@ -115,6 +117,7 @@ def list_or_mark_campaign_failures(
         print_notice(warning)
     groups = [_update_group_status(group, known, samples) for group in summary.groups]
     groups = add_covered_crashes(groups, read_earlier_nights(folder, outline.campaign), known)
+    bisections = read_bisections(folder)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
         lists = {
@@ -122,10 +125,11 @@ def list_or_mark_campaign_failures(
             "new_symptoms": summary.new_symptoms,
             "marks": mark_lines,
             "not_run": summary.not_run,
+            "bisections": bisections,
         }
         print_json({"campaign": str(folder), "known": str(known_file), "groups": groups, **lists})
         return
-    _print_campaign_failures(summary, groups)
+    _print_campaign_failures(summary, groups, folder, bisections)
     print_lines_with_label("not run", *summary.not_run)
     _print_new_symptoms(summary)
     _print_excused_crashes(summary, folder)
@@ -301,10 +305,15 @@ def _print_excused_crashes(summary: CampaignSummary, folder: Path) -> None:
         print_plain(f"       {PROGRAM} show {shlex.quote(str(relative_to_cwd(folder / group.run)))}")
 
 
-def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary]) -> None:
+def _print_campaign_failures(
+    summary: CampaignSummary, groups: list[GroupSummary], folder: Path, bisections: Sequence[Bisection]
+) -> None:
     console = make_stdout_console()
     for comparison in summary.failed_comparisons:
         console.print(f"[red]compared[/]  {escape(comparison)}")
+    for bisection in bisections:
+        if not any(bisection.signature in group.all_signatures for group in groups):
+            print_lines_with_label("bisected", f"{bisection.signature or bisection.limit}: {bisection.describe()}")
     if not groups and not summary.failed_comparisons:
         message = f"{summary.folder}: nothing failed"
         if summary.runs_without_result:
@@ -316,17 +325,34 @@ def _print_campaign_failures(summary: CampaignSummary, groups: list[GroupSummary
     elif summary.runs_without_result:
         runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
         print_lines_with_label("no verdict", f"{runs}, such as: {summary.first_no_result_reason}")
-    for group in groups:
-        console.print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
-        builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
-        frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
-        print_plain(f"       {frequency}, of {builds}; first seen {group.first_seen}")
-        for line in group.remarks:
-            print_plain(f"       {line}")
-        for index, line in enumerate(group.cause.splitlines()):
-            print_plain(f"       {'' if index else 'cause: '}{line}")
-        print_plain(f"       {group.command}")
-        for entry in group.earlier_entries:
-            print_plain(f'       the known "{entry}" does not cover it; an earlier release may have called it that')
-        if group.note:
-            print_plain(f"       note: {group.note}")
+    known = [group for group in groups if group.status == GroupStatus.KNOWN]
+    for change in list_changes([group for group in groups if group.status != GroupStatus.KNOWN], bisections):
+        if change.culprit and len(change.groups) > 1:
+            print_plain(f"these {len(change.groups)} began with one commit, and may be one bug: {change.culprit.label}")
+        for group in change.groups:
+            _print_group(group, folder, find_bisection(group, bisections))
+    for group in known:
+        _print_group(group, folder, None)
+
+
+def _print_group(group: GroupSummary, folder: Path, bisection: Bisection | None) -> None:
+    make_stdout_console().print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
+    builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
+    frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
+    lines = [f"{frequency}, of {builds}; first seen {group.first_seen}"]
+    if bisection:
+        lines.append(bisection.describe())
+    if group.status != GroupStatus.KNOWN and not (bisection and bisection.culprit):
+        lines += group.since[1:]
+    lines += group.remarks
+    lines += f"cause: {group.cause}".splitlines() if group.cause else []
+    next_commands = [step.command for step in suggest_steps(folder, group, bisection)[:1]]
+    lines += dict.fromkeys(filter(None, [group.command, *next_commands]))
+    lines += (
+        f'the known "{entry}" does not cover it; an earlier release may have called it that'
+        for entry in group.earlier_entries
+    )
+    if group.note:
+        lines.append(f"note: {group.note}")
+    for line in lines:
+        print_plain(f"       {line}")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import heapq
 import os
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -40,12 +41,16 @@ from splitbrain.harness.util.program_name import PROGRAM
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
 # The version of the cached rows. Increase it whenever you change how a row is computed from run.json.
 CACHE_VERSION = 4
+NIGHTS_PAGE = "nights.html"  # Campaigns write it beside index.html.
+# The page has this many of the newest runs that passed, and as many of the others. A browser stalls on many more.
+MAX_LISTED_RUNS = 1_000
 UNFINISHED = "unfinished"
 """The index shows this outcome for a run that is still in progress, or that was killed before its analysis."""
 OUTCOME_ORDER = (Outcome.VIOLATION, Outcome.INFRASTRUCTURE, Outcome.INCONCLUSIVE, UNFINISHED, Outcome.PASS)
 FILTER_FIELDS = {
     "outcome": "outcome",
     "build": "build",
+    "identity": "build_id",
     "cluster": "cluster",
     "workload": "workloads",
     "fault": "faults",
@@ -158,7 +163,7 @@ def write_run_index_page(results: Path) -> Path:
         with temporary_path.open("wb") as file:
             pq.write_table(build_runs_table(rows), file)
         temporary_path.replace(results / "runs.parquet")
-        return write_atomically(results / "index.html", render_index_page(rows))
+        return write_atomically(results / "index.html", render_index_page(rows, results))
 
 
 def build_runs_table(rows: list[RunIndexRow]) -> pa.Table:
@@ -172,18 +177,34 @@ def sort_runs_table(table: pa.Table) -> pa.Table:
     return table.append_column("rank", rank).sort_by(keys).drop_columns("rank")
 
 
-def render_index_page(rows: list[RunIndexRow]) -> str:
+def render_index_page(rows: list[RunIndexRow], results: Path) -> str:
+    passed = [row for row in rows if row.outcome == Outcome.PASS]
+    others = heapq.nlargest(MAX_LISTED_RUNS, (row for row in rows if row.outcome != Outcome.PASS), attrgetter("name"))
+    listed = [*sorted(others, key=lambda row: OUTCOME_ORDER.index(row.outcome)), *passed[:MAX_LISTED_RUNS]]
     return render_html_page(
         "run_index.html",
-        worst_outcome(Outcome(row.outcome) for row in rows if row.outcome != UNFINISHED),
+        worst_outcome(Outcome(outcome) for outcome in {row.outcome for row in rows} - {UNFINISHED}),
         scripts=["run_index.js"],
         title="Splitbrain runs",
         program=PROGRAM,
         outcome_counts=count_outcomes(rows),
         outcome_labels={**OUTCOME_LABELS, UNFINISHED: "Unfinished"},
-        dropdowns=build_filter_dropdowns(rows),
-        runs=rows,
+        dropdowns=build_filter_dropdowns(listed),
+        runs=listed,
+        unlisted_count=len(rows) - len(listed),
+        nights_page=NIGHTS_PAGE if (results / NIGHTS_PAGE).is_file() else "",
+        night_pages=find_night_pages(listed, results),
     )
+
+
+def find_night_pages(rows: Iterable[RunIndexRow], results: Path) -> dict[str, str]:
+    """Returns the relative URL of the page of each campaign or comparison that the runs belong to."""
+    return {
+        name: quote(f"{name}/{page}")
+        for name in {row.campaign for row in rows}
+        for page in ("index.html", "compare.html")
+        if (results / name / page).is_file()
+    }
 
 
 def count_outcomes(rows: Iterable[RunIndexRow]) -> dict[str, int]:
@@ -195,8 +216,8 @@ def count_outcomes(rows: Iterable[RunIndexRow]) -> dict[str, int]:
 def build_filter_dropdowns(rows: Sequence[RunIndexRow]) -> list[FilterDropdown]:
     dropdowns = []
     for label, field in FILTER_FIELDS.items():
-        cells = {getattr(row, field) for row in rows}
-        options = {option for cell in cells for option in cell.split(", ")}
+        cells = set(map(attrgetter(field), rows))
+        options = {option for cell in cells for option in cell.split(", ") if option}
         dropdowns.append(FilterDropdown(label, field, sorted(options)))
     return dropdowns
 
@@ -252,7 +273,7 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
     counts = _convert_or_default(metadata.get("operations"), dict[str, Int64], {})
     reasons = _convert_or_default(metadata.get("reasons"), list[str], [])
     if not reasons:
-        reasons = [f"it stopped in the phase {metadata.get('phase', '?')!r}"]
+        reasons = [f"it is still running, or stopped in the phase {metadata.get('phase', '?')!r}"]
     findings = load_stored_findings({**metadata, "reasons": reasons})
     report_path, identity = folder / "report.html", read_build_identity(metadata)
     return RunIndexRow(

@@ -16,6 +16,7 @@ from urllib.parse import quote
 import msgspec
 from markupsafe import Markup
 
+from splitbrain.harness.adapters.build_identity import read_build_identity
 from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes, summarize_excused_crashes
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.record.client_errors import select_client_errors_to_show
@@ -182,7 +183,7 @@ def _build_banner_variables(run: RunFiles, outcome: Outcome, overview: Overview 
     return {
         "outcome_label": OUTCOME_LABELS[outcome],
         "headline": capitalize_sentence(headline, run.nodes),
-        "build": _read_build_name(run),
+        "build": read_build_identity(run.metadata).describe(_read_build_name(run)),
         "cluster_summary": _summarize_cluster(run),
         "duration_summary": _summarize_duration(run),
         "operations_summary": _summarize_operation_counts(run),

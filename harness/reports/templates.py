@@ -133,6 +133,7 @@ def _html_environment() -> jinja2.Environment:
         "evidence_lines": format_observed_fault_effects,
         "fault_targets": format_fault_targets,
         "names_before_violation": list_faults_preceding_violations,
+        "sentence": _format_as_sentence,
         "setting": _format_setting_value,
         "thousands": "{:,}".format,
         "timestamp": _format_timestamp,
@@ -163,6 +164,11 @@ def _render_code_spans(text: str) -> Markup:
     """Escapes a message for HTML, and shows the names that it has in backticks as code."""
     html = re.sub(r"(?<![^\s(])`([^`]+)`(?!\w)", r"<code>\1</code>", str(Markup.escape(text)))
     return Markup(html)  # noqa: S704 - The text is escaped.
+
+
+def _format_as_sentence(text: str) -> str:
+    """Takes one of our own lines, which begin with a word, and never with a user's name or value."""
+    return f"{text[:1].upper()}{text[1:]}."
 
 
 def _format_timestamp(at_ns: int | None) -> str:

@@ -1,4 +1,4 @@
-"""Defines the routes of `splitbrain serve`: the list of runs, live progress, comparisons, and the result files."""
+"""Defines the routes of `splitbrain serve`: the runs and nights, live progress, comparisons, and the result files."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison, render_comparison_page
+from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import JSON_READ_ERRORS, format_path_as_valid_unicode
 from splitbrain.harness.web.live_runs import LiveRunIndex
@@ -60,6 +61,7 @@ def create_results_app(results: Path, token: str = "", host: str = "localhost") 
     return Starlette(
         routes=[
             Route("/", get_run_list_page),
+            Route("/nights", lambda _: HTMLResponse(render_nights_page(results, "/files/"))),
             Route("/runs.json", get_run_list_json),
             Route("/live", get_live_status_stream),
             Route("/compare/{name}", lambda request: _serve_comparison(results, **request.path_params)),

@@ -9,7 +9,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE, read_basic_campaign_info
+from splitbrain.harness.campaigns.failure_groups import (
+    JOURNAL_FILE,
+    METADATA_FILE,
+    SUMMARY_FILE,
+    read_basic_campaign_info,
+)
 from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex, RunIndexRow
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.units import SECOND
@@ -43,18 +48,17 @@ class LiveRunIndex(RunIndex):
         super().__init__(results)
         self._journal_positions: dict[Path, _JournalPosition] = {}
 
+    def select_active_runs(self, runs: list[RunIndexRow]) -> list[RunIndexRow]:
+        return [run for run in runs if run.outcome == UNFINISHED and _was_written_recently(self.results / run.run)]
+
     def list_work_in_progress(self) -> list[WorkInProgress]:
         """Returns the active campaigns, followed by the active runs."""
-        active_runs = [
-            run
-            for run in self.list_runs()
-            if run.outcome == UNFINISHED and _was_written_recently(self.results / run.run)
-        ]
+        active_runs = self.select_active_runs(self.list_runs())
         campaigns_with_active_runs = {run.campaign for run in active_runs}
         campaigns = []
         for metadata_path in self.results.glob(f"*/{METADATA_FILE}"):
             folder = metadata_path.parent
-            if folder.is_symlink():
+            if folder.is_symlink() or (folder / SUMMARY_FILE).exists():
                 continue
             is_active = folder.name in campaigns_with_active_runs or _was_written_recently(folder)
             if is_active and (progress := self._read_campaign_progress(folder)):

@@ -9,16 +9,18 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from splitbrain.harness.campaigns.history.nights import read_nights
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import (
     FILTER_FIELDS,
     UNFINISHED,
-    RunIndex,
     RunIndexRow,
     build_filter_dropdowns,
     count_outcomes,
+    find_night_pages,
 )
 from splitbrain.harness.reports.templates import render_html_page
+from splitbrain.harness.web.live_runs import LiveRunIndex
 
 RUNS_PER_PAGE = 100
 MAX_PAGE_NUMBER_DIGITS = 9
@@ -26,9 +28,10 @@ MAX_VIOLATION_KINDS = 12
 MAX_BUILDS = 20
 MAX_RUNS_PER_BUILD = 40
 MAX_COMPARISONS = 10
+MAX_NIGHTS = 7
 
 
-def render_run_list_page(index: RunIndex, query: Mapping[str, str]) -> str:
+def render_run_list_page(index: LiveRunIndex, query: Mapping[str, str]) -> str:
     """Renders the start page for the filters and the page number in a URL's query."""
     all_runs = index.list_runs()
     matching_runs = filter_runs(all_runs, query)
@@ -37,14 +40,19 @@ def render_run_list_page(index: RunIndex, query: Mapping[str, str]) -> str:
     active_filters = {name: value for name, value in query.items() if value and name != "page"}
     comparisons = sorted((path.parent.name for path in index.results.glob("compare-*/compare.json")), reverse=True)
     violation_kinds = Counter(run.kind for run in all_runs if run.outcome == Outcome.VIOLATION)
+    listed = matching_runs[(page - 1) * RUNS_PER_PAGE : page * RUNS_PER_PAGE]
+    nights, _ = read_nights(index.results)
     return render_html_page(
         "serve.html",
-        styles=["serve.css"],
+        styles=["serve.css", "campaign.css"],
         scripts=["serve.js"],
         title="Splitbrain runs",
         query=query,
         change_marker=compute_run_list_fingerprint(all_runs),
-        runs=matching_runs[(page - 1) * RUNS_PER_PAGE : page * RUNS_PER_PAGE],
+        runs=listed,
+        running={run.run for run in index.select_active_runs(listed)},
+        night_pages=find_night_pages(listed, index.results),
+        nights=nights[:MAX_NIGHTS],
         match_count=len(matching_runs),
         total_count=len(all_runs),
         page=page,
@@ -86,12 +94,12 @@ def _parse_page_number(text: str) -> int:
     return max(1, int(text[:MAX_PAGE_NUMBER_DIGITS]))
 
 
-def _group_recent_runs_by_build(runs: list[RunIndexRow]) -> dict[str, list[RunIndexRow]]:
-    """Groups the most recent runs by build, that is, by the version or variant of the system under test.
+def _group_recent_runs_by_build(runs: list[RunIndexRow]) -> dict[tuple[str, str], list[RunIndexRow]]:
+    """Groups the most recent runs by the name and the identity of their build.
 
     The most recently tested build comes first. Each build's runs are in chronological order.
     """
-    newest_first: dict[str, list[RunIndexRow]] = {}
+    newest_first: dict[tuple[str, str], list[RunIndexRow]] = {}
     for run in sorted(runs, key=lambda run: run.name, reverse=True):
-        newest_first.setdefault(run.build, []).append(run)
+        newest_first.setdefault((run.build, run.build_id), []).append(run)
     return {build: newest_first[build][:MAX_RUNS_PER_BUILD][::-1] for build in list(newest_first)[:MAX_BUILDS]}

@@ -1,12 +1,12 @@
-"""Renders a campaign's HTML report: new failures, known failures, failures that no longer occur, and coverage."""
+"""Renders a campaign's page: what has changed, the failures, their rates by build, and the coverage."""
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
 from functools import partial
-from itertools import islice
 
+from splitbrain.harness.campaigns.bisection.record import read_bisections
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
@@ -18,52 +18,61 @@ from splitbrain.harness.campaigns.fault_coverage import (
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
+from splitbrain.harness.campaigns.history.records import name_combinations
+from splitbrain.harness.campaigns.history.trends import Trend, trace_failure_rate, trace_speed
 from splitbrain.harness.campaigns.output.markdown import (
     describe_how_much_was_tested,
     find_report_links_of_example_run,
-    format_campaign_headline,
     format_configuration_table_rows,
+    list_unseen_situations,
+    list_untested,
     summarize_caveats_by_store,
 )
+from splitbrain.harness.campaigns.output.overview import STATUS_LABELS, NightOverview, find_bisection, suggest_steps
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
-from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.program_name import PROGRAM
-from splitbrain.harness.util.stats import Estimate, wilson_interval
 
-MAX_LISTED_CAMPAIGNS = 14
-STATUS_LABELS = {
-    GroupStatus.NEW: "New",
-    GroupStatus.BACK: "Back: it was marked as fixed",
-    GroupStatus.RISEN: "Known, but more frequent",
-    GroupStatus.KNOWN: "Known",
-}
+MAX_LISTED_NIGHTS = 14
 
 
-def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
+def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night: NightOverview) -> str:
     coverage = sum_fault_coverage_by_store(report.results)
-    earlier = list(islice(read_earlier_nights(report.folder, report.metadata.campaign), MAX_LISTED_CAMPAIGNS))
+    earlier = list(read_earlier_nights(report.folder, report.metadata.campaign))
+    nights, bisections = [summary, *earlier], read_bisections(report.folder)
+    compared = zip(night.comparisons, summary.comparisons, strict=True)
     return render_html_page(
         "campaign.html",
         report.outcome,
-        styles=["coverage.css"] if coverage else [],
+        styles=["overview.css", "campaign.css", *(["coverage.css"] if coverage else [])],
         scripts=["copy.js"],
-        title=f"{report.metadata.campaign}: {report.outcome}",
-        outcome_title=OUTCOME_LABELS[report.outcome] if report.ended else "Not finished",
-        headline=format_campaign_headline(report, groups),
+        title=f"{night.label}: {report.metadata.campaign}",
         campaign=report,
-        new_groups=[group for group in groups if group.status != GroupStatus.KNOWN],
-        known_groups=[group for group in groups if group.status == GroupStatus.KNOWN],
-        disappeared=find_disappeared_failures(report, groups),
-        cells=list(zip(format_configuration_table_rows(report), report.results.tallies, strict=True)),
+        night=night,
+        known_groups=[group for group in summary.groups if group.status == GroupStatus.KNOWN],
+        disappeared=find_disappeared_failures(report, summary.groups),
+        cells=list(
+            zip(
+                format_configuration_table_rows(report),
+                _label_builds_of_cells(report, summary),
+                report.results.tallies,
+                strict=True,
+            )
+        ),
         outcomes=list(Outcome),
         scope_notes=describe_how_much_was_tested(report),
+        untested=list_untested(report),
+        unseen_situations=list_unseen_situations(report),
         caveats=summarize_caveats_by_store(report),
-        earlier_campaigns=earlier,
-        list_nightly_rates=partial(_list_nightly_rates, report, earlier),
+        earlier_nights=earlier[:MAX_LISTED_NIGHTS],
+        trace_group=partial(_trace_group, nights),
+        trend_of_night=_trace_largest_combination(nights),
+        speed_trends={each.entry.page: trace_speed(record, nights) for each, record in compared},
+        find_bisection=lambda group: find_bisection(group, bisections),
+        suggest_steps=lambda group: suggest_steps(report.folder, group, find_bisection(group, bisections)),
         status_labels=STATUS_LABELS,
         rules=RULE_DESCRIPTIONS,
         format_rate=format_failure_rate,
@@ -75,13 +84,23 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
     )
 
 
-def _list_nightly_rates(
-    report: CampaignReport, earlier: Sequence[CampaignSummary], group: GroupSummary
-) -> list[tuple[str, Estimate]]:
-    """Returns each night's date and rate, the oldest first."""
-    rates = []
-    for night in reversed(earlier):
-        own = (other.rate for other in night.groups if set(other.all_signatures) & set(group.all_signatures))
-        if night.runs:
-            rates.append((night.began[:10], next(own, wilson_interval(0, night.runs))))
-    return [*rates, (report.metadata.began[:10], group.rate)]
+def _trace_group(nights: Sequence[CampaignSummary], group: GroupSummary) -> list[Trend]:
+    """Returns a chart for each of its combinations that has more than one build, the one with the most builds first."""
+    trends = (
+        trace_failure_rate(combination, nights, lambda runs: runs.count_failed(group.all_signatures))
+        for combination in group.combinations
+    )
+    return sorted((trend for trend in trends if len(trend.bars) > 1), key=lambda trend: -len(trend.bars))
+
+
+def _trace_largest_combination(nights: Sequence[CampaignSummary]) -> Trend | None:
+    largest = max(nights[0].combinations, key=lambda runs: runs.judged, default=None)
+    trend = largest and trace_failure_rate(largest.combination, nights, lambda runs: runs.failed)
+    return trend if trend and len(trend.bars) > 1 else None
+
+
+def _label_builds_of_cells(report: CampaignReport, summary: CampaignSummary) -> list[str]:
+    return [
+        ", ".join(runs.identity.label for runs in summary.combinations if runs.combination == name and runs.identity)
+        for name in name_combinations(report.metadata.cells)
+    ]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
 from collections.abc import Iterator, Sequence
+
+from markupsafe import Markup
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import GroupSummary, format_failure_rate
@@ -13,37 +14,47 @@ from splitbrain.harness.campaigns.fault_coverage import (
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
+from splitbrain.harness.campaigns.output.overview import NightOverview
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
+from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.templates import render_markdown_document
-from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.runner.run_result import RunResult, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
 
 MAX_REASONS_PER_CELL = 10
+PICTURE_WIDTH = 110
 SECONDS_PER_HOUR = 3600.0
 
 
-def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
+def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummary], night: NightOverview) -> str:
     tallies = report.results.tallies
     counts = {outcome: sum(tally.outcomes[outcome] for tally in tallies) for outcome in Outcome}
     coverage_maps = sum_fault_coverage_by_store(report.results)
     return render_markdown_document(
         "summary.markdown",
         campaign=report,
-        headline=format_campaign_headline(report, groups),
+        night=night,
+        verdict="slower" if report.is_only_slower else report.outcome,
+        picture=_format_picture_of_example(night),
+        untested=list_untested(report),
+        unseen_situations=list_unseen_situations(report),
+        bisections={group.id: change.bisection for change in night.changes for group in change.groups},
         outcome_counts=", ".join(f"{count:,} {outcome}" for outcome, count in counts.items() if count) or "none",
         run_seconds=sum(tally.wall_seconds for tally in tallies),
         scope_notes=describe_how_much_was_tested(report),
         caveats=summarize_caveats_by_store(report),
         coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
         role_tables=tabulate_node_fault_coverage_by_store(report.results),
-        groups=groups,
+        groups=[
+            *(group for change in night.changes for group in change.groups),
+            *(group for group in groups if group.status == GroupStatus.KNOWN),
+        ],
         format_rate=format_failure_rate,
         pages={group.id: find_report_links_of_example_run(report, group) for group in groups},
         disappeared=find_disappeared_failures(report, groups),
@@ -57,6 +68,13 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
     )
 
 
+def _format_picture_of_example(night: NightOverview) -> Markup:
+    """Returns an indented block, which no text in it can end, unlike a fence."""
+    picture = night.example and night.example.overview and night.example.overview.picture
+    lines = format_picture(picture, PICTURE_WIDTH) if picture else []
+    return Markup("\n".join(f"    {escape_for_terminal(line)}" for line in lines))  # noqa: S704 - It is a code block.
+
+
 def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary) -> dict[str, str]:
     """Returns links to the HTML pages of a failure's example run, as a mapping from title to relative path."""
     if not group.run:
@@ -68,44 +86,6 @@ def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary
         # The report's first screen and the visualiser show another failure.
         return {"Report": f"{links['Report']}#findings"}
     return links
-
-
-def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
-    """Summarizes a campaign in a few sentences.
-
-    They say how many comparisons of builds failed, and how many failures are new, known, or back after a supposed fix.
-    """
-    sentences = []
-    if report.failed_comparisons:
-        sentences.append(f"{format_count(len(report.failed_comparisons), 'comparison')} failed.")
-    if groups:
-        sentences.append(_describe_group_counts(groups))
-    unjudged = sum(count_unjudged(tally.classes) for tally in report.results.tallies)
-    if unjudged > sum(report.tolerated_runs.values()):
-        sentences.append(f"{format_count(unjudged, 'run')} had no verdict.")
-    if unrun := report.unrun_cells:
-        sentences.append(f"{format_count(len(unrun), 'combination')} had no run.")
-    if missing := report.missing_repetitions:
-        sentences.append(f"{format_count(len(missing), 'regression')} had only some of the planned runs.")
-    if report.early_stops:
-        sentences.append("A limit on violations cut the testing short.")
-    return " ".join(sentences) or "Nothing failed."
-
-
-def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
-    counts = Counter(group.status for group in groups)
-    parts = [format_count(counts[GroupStatus.NEW], "new failure") if counts[GroupStatus.NEW] else "No new failure"]
-    if unexplained := sum(group.status == GroupStatus.NEW and group.is_unexplained for group in groups):
-        parts[0] += f" ({unexplained} unexplained)"
-    if seen_before := sum(group.status == GroupStatus.NEW and group.earlier_campaigns > 0 for group in groups):
-        parts[0] += f" ({seen_before} of them seen before, but not marked as known)"
-    if counts[GroupStatus.BACK]:
-        parts.append(f"{counts[GroupStatus.BACK]} back that had been marked as fixed")
-    if counts[GroupStatus.RISEN]:
-        parts.append(f"{counts[GroupStatus.RISEN]} known but much more frequent")
-    if counts[GroupStatus.KNOWN]:
-        parts.append(f"{counts[GroupStatus.KNOWN]} known")
-    return f"{join_with_and(parts)}."
 
 
 def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
@@ -127,14 +107,20 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
         hours = simulated_seconds / SECONDS_PER_HOUR
         lines.append(f"{format_count(results.run_count, 'seed')}, {hours:,.1f} simulated hours.")
     if results.probe_counts:
-        never_hit = [probe for probe in COVERAGE_PROBES if not results.probe_counts[probe]]
-        line = (
-            f"{len(COVERAGE_PROBES) - len(never_hit)} of {len(COVERAGE_PROBES)} situations of the simulator were seen"
-        )
-        if never_hit:
-            line += f"; never: {', '.join(never_hit)}"
-        lines.append(f"{line}.")
+        seen = len(COVERAGE_PROBES) - len(list_unseen_situations(report))
+        lines.append(f"{seen} of {len(COVERAGE_PROBES)} situations of the simulator were seen.")
     return lines
+
+
+def list_unseen_situations(report: CampaignReport) -> dict[str, str]:
+    """Returns the description of each, by the simulator's name for it."""
+    counts = report.results.probe_counts
+    return {probe: description for probe, description in COVERAGE_PROBES.items() if counts and not counts[probe]}
+
+
+def list_untested(report: CampaignReport) -> list[str]:
+    """Returns what a reader of a night without a new failure has to know was left out."""
+    return [f"not run: {line}" for line in report.not_run]
 
 
 def summarize_caveats_by_store(report: CampaignReport) -> dict[str, list[str]]:

@@ -11,34 +11,40 @@ from splitbrain.harness.campaigns.history.seed_table import SEED_TABLE_FILE, wri
 from splitbrain.harness.campaigns.observations import collect_observations
 from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
-from splitbrain.harness.campaigns.output.markdown import format_campaign_headline, render_markdown_summary
+from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
+from splitbrain.harness.campaigns.output.nights_page import render_nights_page
+from splitbrain.harness.campaigns.output.overview import NightOverview, build_night_overview
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.samples import collect_samples
-from splitbrain.harness.reports.run_index import write_run_index_page
+from splitbrain.harness.reports.run_index import NIGHTS_PAGE, write_run_index_page
 from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.util.files import write_atomically
 
 
 def write_campaign_outputs(report: CampaignReport) -> None:
-    """Writes summary.md, junit.xml, index.html and runs.parquet, and updates the index of all runs."""
+    """Writes summary.md, junit.xml, index.html and runs.parquet, and updates the lists of all nights and all runs."""
     folder = report.folder
     groups = summarize_failure_groups(report)
-    write_atomically(folder / "summary.md", render_markdown_summary(report, groups))
+    night = build_night_overview(report, groups)
+    summary = _summarize_night(report, groups, night)
+    write_atomically(folder / "summary.md", render_markdown_summary(report, groups, night))
     write_atomically(folder / "junit.xml", render_junit(report))
-    write_atomically(folder / "index.html", render_campaign_page(report, groups))
+    write_atomically(folder / "index.html", render_campaign_page(report, summary, night))
     write_seed_table(folder / SEED_TABLE_FILE, report.metadata, report.results, read_journal(folder))
     if report.ended:
-        _write_summary_json(report, groups)
+        _write_summary_json(report, summary)
+        write_atomically(folder.parent / NIGHTS_PAGE, render_nights_page(folder.parent))
     write_run_index_page(folder.parent)
 
 
-def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> None:
+def _summarize_night(report: CampaignReport, groups: list[GroupSummary], night: NightOverview) -> CampaignSummary:
     tallies = report.results.tallies
-    summary = CampaignSummary(
+    return CampaignSummary(
         began=report.metadata.began,
         revision=report.metadata.revision,
         runs=report.results.run_count,
         groups=groups,
+        folder=report.folder.name,
         runs_without_result=sum(count_unjudged(tally.classes) for tally in tallies),
         first_no_result_reason=next((reason for tally in tallies for reason in tally.no_result_reasons), ""),
         failed_comparisons=report.failed_comparisons,
@@ -47,11 +53,15 @@ def _write_summary_json(report: CampaignReport, groups: list[GroupSummary]) -> N
         new_symptoms=list_new_symptoms(report),
         not_run=report.not_run,
         outcome=report.outcome,
-        headline=format_campaign_headline(report, groups),
+        is_only_slower=report.is_only_slower,
+        headline="; ".join(filter(None, [night.title, night.since])),
         duration_seconds=round(report.duration_seconds, 1),
         combinations=report.combinations,
         comparisons=summarize_comparisons(report.metadata, report.compared),
     )
+
+
+def _write_summary_json(report: CampaignReport, summary: CampaignSummary) -> None:
     stored = {**msgspec.to_builtins(summary), "observations": collect_observations(report.results)}
     stored["samples"] = collect_samples(report.results)
     content = msgspec.json.format(msgspec.json.encode(stored), indent=1).decode()

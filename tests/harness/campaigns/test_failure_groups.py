@@ -115,16 +115,11 @@ def test_every_failure_of_a_known_planted_bug_is_known_but_only_in_that_build(tm
             assert run_failing_build(build, finding).outcome == Outcome.VIOLATION
 
 
-def test_report_lists_disappeared_failures_and_the_last_campaign_without_a_failure(tmp_path: Path) -> None:
-    run_nightly_campaign(tmp_path, "bug:vote-twice", runner=FakeRunner())
+def test_failure_has_disappeared_only_if_its_combination_ran(tmp_path: Path) -> None:
     run_nightly_campaign(tmp_path, *VIOLATION_BY_BUG)
-    report = run_nightly_campaign(tmp_path, "bug:vote-twice")
-    (group,) = summarize_failure_groups(report)
-    assert group.last_without
-    assert len(find_disappeared_failures(report, [group])) == 2
-    page = (report.folder / "index.html").read_text()
-    assert "Not seen this time" in page
-    assert "Not there on" in page
+    report = run_nightly_campaign(tmp_path, "bug:vote-twice", "bug:quorum-half", runner=FakeRunner())
+    assert {group.signature for group, _ in find_disappeared_failures(report, [])} == {"one-vote-a-term", "vote-quorum"}
+    assert "Not seen this time" in (report.folder / "index.html").read_text()
 
 
 def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Path) -> None:

@@ -132,12 +132,12 @@ def test_concurrent_writers_leave_an_index_with_every_run(tmp_path: Path, monkey
     real_render_index_page = run_index.render_index_page
     second_writer = threading.Thread(target=write_run_index_page, args=(tmp_path,))
 
-    def render_while_another_run_ends(rows: list[RunIndexRow]) -> str:
+    def render_while_another_run_ends(rows: list[RunIndexRow], results: Path) -> str:
         if threading.current_thread() is not second_writer:
             add_run(tmp_path, LATER_RUN, "violation")
             second_writer.start()
             second_writer.join(timeout=0.5)
-        return real_render_index_page(rows)
+        return real_render_index_page(rows, results)
 
     monkeypatch.setattr(run_index, "render_index_page", render_while_another_run_ends)
     write_run_index_page(tmp_path)

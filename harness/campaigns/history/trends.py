@@ -1,0 +1,120 @@
+"""Computes the charts of failure rates and compared speed by build. page/trends.html draws them.
+
+A chart is about one combination, and has only the nights that ran it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric
+from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
+from splitbrain.harness.campaigns.failure_groups import CampaignSummary
+from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds
+from splitbrain.harness.util.stats import Estimate, wilson_interval
+from splitbrain.harness.util.text import format_count
+
+MAX_BUILDS = 14
+LABEL_LENGTH = 7
+METRICS_WITHOUT_LIMIT = ("p50", "throughput")
+
+
+class Bar(NamedTuple):
+    build: str  # short enough to stand below the bar
+    text: str  # the figure above it
+    share: Estimate  # of the runs that failed, or by which the build is worse
+    tooltip: str
+
+
+class Trend(NamedTuple):
+    caption: str
+    bars: list[Bar]  # the oldest first
+    limit: float | None = None
+
+    def is_bad(self, bar: Bar) -> bool:
+        return (bar.share.value or 0) > 0 if self.limit is None else (bar.share.low or 0) > self.limit
+
+    @property
+    def axis(self) -> tuple[float, float]:
+        """An interval is cut off at twice the largest value, so that a vague one does not flatten the others."""
+        values = [0.0, self.limit or 0.0, *(bar.share.value or 0.0 for bar in self.bars)]
+        bounds = [bound for bar in self.bars for bound in (bar.share.low, bar.share.high) if bound is not None]
+        reach = 2 * max(map(abs, values)) or 1.0
+        low, high = max(min(values + bounds), -reach), min(max(values + bounds), reach)
+        return low, high if high > low else low + 1
+
+
+def trace_failure_rate(
+    combination: str, nights: Iterable[CampaignSummary], count_failed: Callable[[CombinationRuns], int]
+) -> Trend:
+    """`nights` begins with the newest. Those of one build share a bar, unless there is no other build."""
+    entries = [
+        (night.began, runs)
+        for night in nights
+        for runs in reversed(night.combinations)
+        if runs.combination == combination and runs.judged
+    ]
+    is_by_build = len({runs.identity for _, runs in entries}) > 1 or len(entries) == 1
+    builds: list[list[tuple[str, CombinationRuns]]] = []
+    for began, runs in entries:
+        if is_by_build and builds and builds[-1][0][1].identity == runs.identity and not runs.identity.dirty:
+            builds[-1].append((began, runs))
+        else:
+            builds.append([(began, runs)])
+    bars = []
+    for own in reversed(builds[:MAX_BUILDS]):
+        began, identity = own[-1][0], own[-1][1].identity
+        failed, judged = sum(count_failed(runs) for _, runs in own), sum(runs.judged for _, runs in own)
+        label = _shorten(identity if is_by_build else BuildIdentity(), began)
+        tooltip = f"{identity.label or 'unknown build'}, from {began}: {failed:,} of {format_count(judged, 'run')}"
+        bars.append(Bar(label, _format_percent(failed / judged), wilson_interval(failed, judged), tooltip))
+    return Trend(f"Failed runs by {'build' if is_by_build else 'night'}: {combination}", bars)
+
+
+def trace_speed(latest: ComparedBuilds, nights: Sequence[CampaignSummary]) -> list[Trend]:
+    """Returns a chart for each figure with a limit, or else for latency and throughput, the worst one first."""
+    limits = parse_performance_limits(latest.limit)
+    entries = [
+        (night.began, compared)
+        for night in nights
+        for compared in night.comparisons
+        if (compared.combination, compared.baseline) == (latest.combination, latest.baseline)
+    ][:MAX_BUILDS]
+    trends = [
+        Trend(
+            f"{metric.name.capitalize()}: how much worse than {latest.baseline}, by build",
+            [_make_speed_bar(metric, *entry) for entry in reversed(entries) if metric.key in entry[1].ratios],
+            limits.get(metric.key),
+        )
+        for metric in METRICS
+        if metric.key in (limits or METRICS_WITHOUT_LIMIT) and metric.key in latest.ratios
+    ]
+    return sorted(trends, key=lambda trend: (trend.limit or 0) - (trend.bars[-1].share.value or 0))
+
+
+def _make_speed_bar(metric: ComparisonMetric, began: str, compared: ComparedBuilds) -> Bar:
+    ratio = compared.ratios[metric.key]
+    value, low, high = (
+        None if not each else (1 / each if metric.more_is_better else each) - 1
+        for each in (ratio.value, ratio.low, ratio.high)
+    )
+    share = Estimate(value, high, low) if metric.more_is_better else Estimate(value, low, high)
+    text = f"{100 * (value or 0):+.0f} %"
+    baseline = compared.baseline_identity.describe(compared.baseline)
+    tooltip = f"{compared.identity.label or 'unknown build'}, on {began}: {text} against {baseline}"
+    return Bar(_shorten(compared.identity, began), text, share, tooltip)
+
+
+def _format_percent(share: float) -> str:
+    return f"{100 * share:.0f} %" if share >= 0.1 else f"{100 * share:.2g} %"
+
+
+def _shorten(identity: BuildIdentity, began: str) -> str:
+    if identity.commit:
+        return identity.commit[:LABEL_LENGTH] + "+" * identity.dirty
+    if identity.image:
+        return identity.label.removeprefix("image ")[:LABEL_LENGTH]
+    numbers = (word for word in identity.version.split() if any(map(str.isdigit, word)))
+    return next(numbers, began[len("2027-") : len("2027-01-03")])[: LABEL_LENGTH + 1]
