@@ -28,6 +28,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count, join_with_and
 
 MAX_NAMED_BUILDS = 3
+MAX_RULE_LENGTH = 120
 SLOWER = "Slower"
 STATUS_LABELS = {
     GroupStatus.NEW: "New",
@@ -89,7 +90,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
     elif changes:
         example = _choose_example(report.folder, changes[0].groups)
         group, bisection = example.group, find_bisection(example.group, bisections)
-        title = f"{STATUS_LABELS[group.status]}: {group.title}"
+        title = f"{STATUS_LABELS[group.status]}: {_name_failure(example)}"
         history = group.differences[-1:] if group.status == GroupStatus.RISEN else group.since
         since = bisection.describe() if bisection else next(iter(history), "")
         steps = suggest_steps(report.folder, group, bisection)
@@ -124,13 +125,13 @@ def find_bisection(group: GroupSummary, bisections: Sequence[Bisection]) -> Bise
 
 
 def list_changes(groups: Sequence[GroupSummary], bisections: Sequence[Bisection]) -> list[Change]:
-    """Violations come before unexplained failures. Otherwise the groups keep their order."""
+    """Violations come before unexplained failures, and then those whose commit is known. The rest keep their order."""
     changes: dict[str, Change] = {}
     for group in sorted(groups, key=lambda group: group.is_unexplained):
         bisection = find_bisection(group, bisections)
         key = bisection.culprit.commit if bisection and bisection.culprit else group.id
         changes.setdefault(key, Change([], bisection)).groups.append(group)
-    return list(changes.values())
+    return sorted(changes.values(), key=lambda change: (change.groups[0].is_unexplained, change.culprit is None))
 
 
 def suggest_steps(night_folder: Path, group: GroupSummary, bisection: Bisection | None) -> list[Step]:
@@ -184,6 +185,14 @@ def _choose_example(night_folder: Path, groups: Sequence[GroupSummary]) -> Examp
         return False, example.overview.picture is None, example.overview.rule is not None
 
     return min((Example(group, _read_overview(night_folder, group)) for group in groups), key=rank)
+
+
+def _name_failure(example: Example) -> str:
+    """The name of an invariant means little to a user, so its rule is quoted, if that fits into a title."""
+    rule = example.overview.rule if example.overview else None
+    if rule is None or len(rule.statement) > MAX_RULE_LENGTH:
+        return example.group.title
+    return f'a violation of the rule "{rule.statement.removesuffix(".")}"'
 
 
 def _read_overview(night_folder: Path, group: GroupSummary) -> Overview | None:

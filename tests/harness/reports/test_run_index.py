@@ -145,6 +145,18 @@ def test_concurrent_writers_leave_an_index_with_every_run(tmp_path: Path, monkey
     assert extract_row_outcomes((tmp_path / "index.html").read_text()) == ["violation", "pass"]
 
 
+def test_page_says_how_many_older_runs_only_the_table_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for campaign in ("pass", "violation"):
+        for name in (EARLIER_RUN, LATER_RUN):
+            add_run(tmp_path, name, campaign, campaign=campaign)
+    assert "leaves out" not in write_run_index_page(tmp_path).read_text()
+    monkeypatch.setattr(run_index, "MAX_LISTED_RUNS", 1)
+    page = write_run_index_page(tmp_path).read_text()
+    assert extract_report_links(page) == [f"{campaign}/{LATER_RUN}/report.html" for campaign in ("violation", "pass")]
+    assert "leaves out 2 older runs" in page
+    assert len(pd.read_parquet(tmp_path / "runs.parquet")) == 4
+
+
 def test_html_in_a_reason_is_escaped(tmp_path: Path) -> None:
     explanation = "read <img src=x onerror=alert(1)>"
     reasons = [f"safety: register is not linearizable: {explanation}"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import socket
 import tempfile
 import time
@@ -21,6 +22,7 @@ from splitbrain.harness.web.live_runs import LiveRunIndex
 from splitbrain.harness.web.run_list_page import RUNS_PER_PAGE
 from tests.support.harness.cli import RunCli
 from tests.support.harness.sample_run_folder import write_run_folder
+from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, play_night
 from tests.support.harness.web_server import serve_in_thread
 
 HOSTILE_HTML = "<script>alert(1)</script>"
@@ -167,6 +169,29 @@ def test_active_run_is_listed_as_in_progress_but_an_idle_run_is_not(tmp_path: Pa
     for path in (*folder.iterdir(), folder):
         os.utime(path, (time.time() - 3600,) * 2)
     assert LiveRunIndex(tmp_path).list_work_in_progress() == []
+
+
+def test_only_an_active_run_is_called_running(tmp_path: Path) -> None:
+    add_run(tmp_path, "20261124T101500.000Z-now", outcome=None, phase="started")
+    folder = tmp_path / "many" / "20261124T101500.000Z-now"
+    with serve_in_thread(create_results_app(tmp_path)) as client:
+        page = client.get("/").text
+        assert (">running<" in page, "stopped" in page) == (True, False)
+        for path in (*folder.iterdir(), folder):
+            os.utime(path, (time.time() - 3600,) * 2)
+        page = client.get("/").text
+        assert (">running<" in page, "stopped" in page) == (False, True)
+
+
+def test_nights_are_linked_and_their_builds_told_apart(tmp_path: Path) -> None:
+    reports = play_night(tmp_path, COMMIT_A), play_night(tmp_path, COMMIT_B, 2)
+    with serve_in_thread(create_results_app(tmp_path / "results")) as client:
+        for url in ("/", "/nights"):
+            links = set(re.findall(r'href="(/files/[^"]*index.html)"', client.get(url).text))
+            assert links == {f"/files/{report.folder.name}/index.html" for report in reports}
+            assert all(client.get(link).status_code == 200 for link in links)
+        assert "2 of 6 runs" in client.get("/nights").text
+        assert {run["commit"] for run in client.get(f"/runs.json?build_id={COMMIT_A[:12]}").json()} == {COMMIT_A}
 
 
 @pytest.mark.parametrize(

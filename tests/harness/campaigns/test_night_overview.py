@@ -1,0 +1,137 @@
+"""Tests the first screen of a night, on its page, in summary.md and in `triage`."""
+
+import re
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, Suspect, write_bisections
+from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
+from splitbrain.harness.campaigns.output.overview import build_night_overview
+from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
+from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from tests.support.harness.fake_campaign import (
+    INFRASTRUCTURE_PROBLEM,
+    STALE_FOLLOWER_READ,
+    VIOLATION_BY_BUG,
+    expand_to_cells,
+    make_result_with_findings,
+)
+from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, COMMIT_C, play_night
+from tests.support.source_tree import ROOT
+
+THREE_FAILURES = [STALE_FOLLOWER_READ, VIOLATION_BY_BUG["bug:vote-twice"], VIOLATION_BY_BUG["bug:no-dedup"]]
+SUBJECT = "Use <b>bold</b> | *stars*"
+
+
+def build_overview(report):
+    return build_night_overview(report, summarize_failure_groups(report))
+
+
+def read_first_screen(report):
+    return (report.folder / "index.html").read_text().partition("</style>")[2].partition("</section>")[0]
+
+
+def trace_to(signature, commit, state=BisectionState.FOUND):
+    suspects = (Suspect(commit, SUBJECT, 0.99),)
+    return Bisection(state, "", signature, good=COMMIT_A, bad=COMMIT_C, suspects=suspects, command="bisect on")
+
+
+def test_new_failure_names_its_builds_and_the_bisection_between_them(tmp_path):
+    first = play_night(tmp_path, COMMIT_A, 3, faults="kill")
+    assert [step.label for step in build_overview(first).steps] == ["Replay it", "Run its seed"]
+    play_night(tmp_path, COMMIT_B, runs=12)
+    report = play_night(tmp_path, COMMIT_C, 3)
+    command = f"bisect --good {COMMIT_B[:12]} --bad {COMMIT_C[:12]} --run "
+    for text in (read_first_screen(report), (report.folder / "summary.md").read_text()):
+        assert command in text
+        assert re.search(rf"First seen on .*{COMMIT_C[:12]}", text)
+        assert COMMIT_A[:7] not in text
+
+
+def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys):
+    report = play_night(tmp_path, COMMIT_C, THREE_FAILURES)
+    assert len(build_overview(report).changes) == 3
+    unfinished = trace_to("exactly-once", COMMIT_B, BisectionState.UNFINISHED)
+    found = [trace_to(signature, COMMIT_B) for signature in ("stale-read/follower", "one-vote-a-term")]
+    write_bisections(report.folder, [unfinished, *found, trace_to("lost-update", COMMIT_A)])
+    write_campaign_outputs(report)
+
+    night = build_overview(report)
+    assert [len(change.groups) for change in night.changes] == [2, 1]
+    assert night.steps[0].command == f"git show {COMMIT_B[:12]}"
+    assert [bisection.signature for bisection in night.continued] == ["lost-update"]
+    page, summary = read_first_screen(report), (report.folder / "summary.md").read_text()
+    assert "&lt;b&gt;bold" in page
+    assert "<b>bold" not in (report.folder / "index.html").read_text() + (tmp_path / "results/nights.html").read_text()
+    assert r"Use \<b>bold\</b> \| \*stars\*" in summary
+    list_or_mark_campaign_failures(results=str(tmp_path / "results"))
+    for text in (page, summary, capsys.readouterr().out):
+        assert "began with one commit" in text
+        assert "lost-update" in text
+
+
+def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
+    report = play_night(tmp_path, COMMIT_A, 1)
+    assert 'class="picture"' not in read_first_screen(report)
+    run = Path(report.results.records[0].run)
+    shutil.copytree(ROOT / "results/sample", run, dirs_exist_ok=True)
+    write_campaign_outputs(report)
+    assert 'class="picture"' in read_first_screen(report)
+    for text in (read_first_screen(report), (report.folder / "summary.md").read_text()):
+        assert f"{run.name}/report.html" in text
+        assert "first wrong" in text
+
+
+@pytest.mark.parametrize(
+    "failures, title, next_step",
+    [([], "Nothing failed in 6 runs", "Nothing to fix"), ([INFRASTRUCTURE_PROBLEM], "No verdict in 1 of 6", "no free")],
+)
+def test_night_without_a_failure_says_whether_it_passed(tmp_path, failures, title, next_step):
+    screen = read_first_screen(play_night(tmp_path, COMMIT_A, failures))
+    assert title in screen
+    assert next_step in screen
+    assert f"current at {COMMIT_A[:12]}" in screen
+
+
+def test_duration_includes_what_follows_the_runs(tmp_path):
+    report = play_night(tmp_path, COMMIT_A)
+    assert report.duration_seconds >= report.results.elapsed_seconds
+    write_campaign_outputs(replace(report, started_at=time.monotonic() - 7_200))
+    assert "took 2 h" in (report.folder / "summary.md").read_text()
+    assert "duration</span> 2 h" in read_first_screen(report)
+
+
+def test_names_of_the_simulator_are_behind_a_fold(tmp_path):
+    report = play_night(tmp_path, COMMIT_A)
+    report.results.probe_counts["election"] = 1
+    write_campaign_outputs(report)
+    for name in ("index.html", "summary.md"):
+        text = (report.folder / name).read_text()
+        assert "fault-lie" in text
+        assert "fault-lie" not in re.sub(r"(?s)<details.*?</details>", "", text)
+
+
+def test_seed_with_a_report_is_the_example_although_a_later_one_is_smaller(tmp_path):
+    (cell,) = expand_to_cells(Campaign("x", (Matrix(seeds="1..2", clusters=("sim",), faults=("chaos",), block=2),)))
+    records = [
+        replace(make_result_with_findings(cell.make_plan_for_seed(seed), STALE_FOLLOWER_READ), operations={"ok": ok})
+        for seed, ok in ((1, 900), (2, 10))
+    ]
+    results = CampaignResults([cell], tmp_path)
+    results.add_job_result(JobResult(0, 0, records[0], [summarize_run_for_campaign(each) for each in records]))
+    results.apply_marks(())
+    example = results.group_failures()[0].best_bucket.example
+    assert (example.seed, example.run, "--seed 2" in example.command) == (2, "", True)
+
+    rerun = replace(records[0], run=str(tmp_path / "rerun"), command="run it")
+    results.add_job_result(JobResult(0, 1, rerun, [summarize_run_for_campaign(rerun)], is_rerun=True))
+    results.apply_marks(())
+    (group,) = results.group_failures()
+    assert (group.best_bucket.example.seed, group.best_bucket.example.run, group.run_count) == (1, rerun.run, 2)
