@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from splitbrain.harness.analysis.liveness import MIN_FAILED_UPDATES
+from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.slumps import Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
@@ -44,12 +44,12 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
 
 def _describe_unjudged_slumps(slumps: SlumpDetector) -> Iterator[str]:
     for slump in slumps.list_open_slumps():
-        (operations, node), share = slump.service, Share.of(slump.replies)
-        # After an early fault, the usual share rests on too few requests for any slump to be beyond chance.
+        service, share = slump.service, Share.of(slump.replies)
+        # The usual share may rest on too few requests for a slump to be beyond chance.
         if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
             yield (
-                f"not judged: {share.answered} of the last {share.total} requests were answered ({operations}"
-                f"{f' at {node}' if node else ''}), after {slump.usual.answered} of {slump.usual.total} before"
+                f"not judged: {share.answered} of the last {share.total} {service.operations} were answered"
+                f"{f' at {service.node}' if service.node else ''}, after {slump.seen.answered} of {slump.seen.total}"
             )
     for streak in slumps.list_stuck_keys():
         yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"

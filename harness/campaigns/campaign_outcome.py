@@ -71,16 +71,14 @@ class CellComparison(msgspec.Struct, frozen=True):
         return next(iter(self.comparison.lines), self.comparison.message)
 
     @property
-    def is_slowdown(self) -> bool:
-        return self.comparison.outcome == Outcome.VIOLATION and not self.comparison.broken_by_b
-
-    @property
     def subject(self) -> str:
         return f"{format_campaign_configuration_label(self.cell.plan)}, against {self.comparison.a}"
 
     @property
     def summary_line(self) -> str:
-        return f"{self.subject}: {self.comparison.message}"
+        """Only a failure of the store needs the details, since the headline does not name it."""
+        has_failure = self.comparison.verdict == Outcome.VIOLATION
+        return f"{self.subject}: {self.comparison.message if has_failure else self.headline}"
 
 
 class CampaignReport(msgspec.Struct, frozen=True):
@@ -181,7 +179,9 @@ class CampaignReport(msgspec.Struct, frozen=True):
         """Whether the outcome is that of a violation only because comparisons have exceeded their limits."""
         failed = [entry for entry in self.comparisons if entry.comparison.outcome == Outcome.VIOLATION]
         return (
-            bool(failed) and all(entry.is_slowdown for entry in failed) and self._outcome_of_runs != Outcome.VIOLATION
+            bool(failed)
+            and all(entry.comparison.is_slowdown for entry in failed)
+            and self._outcome_of_runs != Outcome.VIOLATION
         )
 
     @property

@@ -171,7 +171,7 @@ def _print_campaign_json(
 
 
 def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], outcome: Outcome) -> None:
-    print_verdict(outcome, f"{report.results.progress_text} done")
+    print_verdict("failed" if report.is_only_slower else outcome, f"{report.results.progress_text} done")
     for group in groups:
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
         print_lines_with_label("", *group.remarks)

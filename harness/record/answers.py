@@ -2,6 +2,9 @@
 
 An *answer* is a success, or a rejection that a healthy store gives too: a conflict, a failed comparison, or "the lock
 is taken". A redirect to a named node is an answer of the node that gave it, but not yet to the operation.
+
+Adapters need not mark conflicts. So any other rejection is a *possible conflict*, except of a blind write: it may
+mean "try again" or "the balance is too low" as well as "read only". It is no answer, but it accuses nobody.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ ANSWER_FIELD = "answer"  # of an attempt in the history
 class Answer(StrEnum):
     REJECTION = "rejection"
     REDIRECT = "redirect"
+    POSSIBLE_CONFLICT = "possible-conflict"
 
 
 def classify_answer(workload: Workload, f: str, attempt: OperationAttempt) -> Answer | None:
@@ -30,10 +34,13 @@ def classify_answer(workload: Workload, f: str, attempt: OperationAttempt) -> An
         return Answer.REDIRECT
     if not attempt.was_rejected:
         return None
-    # Only a conflict is a reason to reject a plain write. Adapters need not mark the conflicts of transactions.
-    is_plain_write = f == workload.update and f != "txn" and not workload.allows_rejection
-    is_normal = attempt.was_conflict or attempt.error in CAS_REJECTIONS or is_user_defined(workload)
-    return Answer.REJECTION if is_normal or not is_plain_write else None
+    expects_rejections = workload.allows_rejection or is_user_defined(workload)
+    if attempt.was_conflict or attempt.error in CAS_REJECTIONS or expects_rejections:
+        return Answer.REJECTION
+    if workload.timer_seconds:  # A lease may have expired.
+        return Answer.POSSIBLE_CONFLICT if f == workload.update else Answer.REJECTION
+    is_blind_write = f == workload.update and f not in {"txn", "transfer"}
+    return None if is_blind_write else Answer.POSSIBLE_CONFLICT
 
 
 def is_user_defined(workload: Workload) -> bool:

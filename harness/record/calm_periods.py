@@ -8,7 +8,7 @@ A node's exit also begins a new calm period, because the store then has to recov
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -67,6 +67,23 @@ def find_nodes_down_by_exits(log: RunLog) -> set[str]:
     """An exit explains an outage only while its node is down, and not if the node has started and then hangs."""
     absent = {*log.nodes.down, *log.nodes.abandoned, *(node for _, node in log.final.unresponsive_nodes)}
     return absent & find_exiting_nodes(log, log.last_completion_ns)
+
+
+def find_crash_loop_start_ns(log: RunLog, nodes: Collection[str]) -> int:
+    """Returns since when exits have kept one of these nodes down. It had time to recover from any earlier one."""
+    start_ns = NEVER_NS
+    for node in nodes:
+        since_ns = NEVER_NS
+        for at_ns in sorted((each.at_ns for each in _list_outages(log) if each.event.node == node), reverse=True):
+            if since_ns < NEVER_NS and measure_calm_ns(log, at_ns, since_ns) > log.max_outage_ns:
+                break
+            since_ns = at_ns
+        start_ns = min(start_ns, since_ns)
+    return start_ns
+
+
+def has_lost_majority(log: RunLog, down: Collection[str]) -> bool:
+    return any(2 * len(set(down).intersection(role.nodes)) >= len(role.nodes) for role in log.plan.topology.roles)
 
 
 def _list_outages(log: RunLog) -> list[RecordedExit]:

@@ -23,7 +23,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.templates import render_markdown_document
-from splitbrain.harness.runner.run_result import RunResult, summarize_caveats
+from splitbrain.harness.runner.run_result import RunResult, describe_untried_faults, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
 
@@ -120,14 +120,27 @@ def list_unseen_situations(report: CampaignReport) -> dict[str, str]:
 
 def list_untested(report: CampaignReport) -> list[str]:
     """Returns what a reader of a night without a new failure has to know was left out."""
-    return [f"not run: {line}" for line in report.not_run]
+    stores = _group_records_by_store(report)
+    untried = [(store, line) for store, records in stores.items() for line in describe_untried_faults(records)]
+    return [
+        *(f"{line} (in {store})" if len(stores) > 1 else line for store, line in untried),
+        *(f"not run: {line}" for line in report.not_run),
+    ]
 
 
-def summarize_caveats_by_store(report: CampaignReport) -> dict[str, list[str]]:
+def _group_records_by_store(report: CampaignReport) -> dict[str, list[RunResult]]:
     records_by_store: dict[str, list[RunResult]] = {}
     for cell, records in zip(report.metadata.cells, report.results.records_by_cell, strict=True):
         records_by_store.setdefault(cell.plan.target_name, []).extend(records)
-    return {store: caveats for store, records in records_by_store.items() if (caveats := summarize_caveats(records))}
+    return records_by_store
+
+
+def summarize_caveats_by_store(report: CampaignReport) -> dict[str, list[str]]:
+    return {
+        store: caveats
+        for store, records in _group_records_by_store(report).items()
+        if (caveats := [*describe_untried_faults(records), *summarize_caveats(records)])
+    }
 
 
 def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:

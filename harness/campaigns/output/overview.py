@@ -173,7 +173,7 @@ def _find_leading_comparison(changes: Sequence[Change], comparisons: Sequence[Co
         return None
     failed = [each for each in comparisons if each.entry.comparison.outcome == Outcome.VIOLATION]
     undecided = [each for each in comparisons if each.entry.comparison.outcome != Outcome.PASS and not changes]
-    return min(failed, key=lambda each: each.entry.is_slowdown) if failed else next(iter(undecided), None)
+    return min(failed, key=lambda each: each.entry.comparison.is_slowdown) if failed else next(iter(undecided), None)
 
 
 def _choose_example(night_folder: Path, groups: Sequence[GroupSummary]) -> Example:

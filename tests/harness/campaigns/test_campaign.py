@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from splitbrain.harness.campaigns.compare import paired_runs as compare_module
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
 from splitbrain.harness.campaigns.compare.paired_runs import compare_builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.history.nights import read_night
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
@@ -39,6 +41,7 @@ from tests.support.harness.fake_campaign import (
 )
 from tests.support.harness.fake_cluster import FakeCluster
 from tests.support.harness.inline_pool import InlinePool
+from tests.support.harness.scripted_nights import convert_to_release_1_2
 
 
 def test_every_cell_runs_each_seed_once_in_the_order_of_the_seeds(tmp_path: Path) -> None:
@@ -215,7 +218,12 @@ class TestComparisonWithAnotherBuild:
             text = (report.folder / name).read_text()
             assert entry.page in text
             assert f"{slowdown} times that of" in text
-            assert ("1 comparison failed." if outcome == Outcome.VIOLATION else "Nothing failed.") in text
+            assert ("Slower: " if outcome == Outcome.VIOLATION else "Nothing failed in") in text
+            assert not re.search("· Violation|x: violation", text)
+        assert entry.page in (tmp_path / "nights.html").read_text()
+        (compared,) = read_night(report.folder).comparisons
+        convert_to_release_1_2(report.folder)
+        assert read_night(report.folder).comparisons[0].ratios == compared.ratios
         assert ("<failure" in (report.folder / "junit.xml").read_text()) == (outcome == Outcome.VIOLATION)
 
     def test_violation_during_the_comparison_counts_unless_it_is_known(
@@ -224,6 +232,7 @@ class TestComparisonWithAnotherBuild:
         """Whether the other build happens to show the same violation is a matter of chance, and does not count."""
         report = run_campaign_with_comparison(tmp_path, monkeypatch, 1.0, FakeRunner(lambda _: STALE_FOLLOWER_READ))
         assert report.outcome == Outcome.VIOLATION
+        assert "x: violation" in (report.folder / "summary.md").read_text()
         assert "not marked as known: stale-read" in report.compared[0].message
 
         write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read")])

@@ -100,6 +100,15 @@ def test_night_without_a_failure_says_whether_it_passed(tmp_path, failures, titl
     assert f"current at {COMMIT_A[:12]}" in screen
 
 
+@pytest.mark.parametrize("count", [0, 1])
+def test_green_night_begins_with_the_kinds_of_fault_that_it_never_tried(tmp_path, count):
+    report = play_night(tmp_path, COMMIT_A)
+    report.results.records[0].named_faults = {"partition halves": 2, "partition bridge": count}
+    write_campaign_outputs(report)
+    for text in (read_first_screen(report), (report.folder / "summary.md").read_text().partition("## Runs")[0]):
+        assert ("partition bridge" in text) == (count == 0)
+
+
 def test_duration_includes_what_follows_the_runs(tmp_path):
     report = play_night(tmp_path, COMMIT_A)
     assert report.duration_seconds >= report.results.elapsed_seconds

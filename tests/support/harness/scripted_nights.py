@@ -47,7 +47,9 @@ def play_night(
 def convert_to_release_1_2(night: Path) -> None:
     """Removes what release 1.2 did not store."""
     jobs = [json.loads(line) for line in (night / "runs.jsonl").read_text().splitlines()]
-    update_json_file(night / "campaign.json", revision=jobs[0]["record"]["build_identity"]["commit"], dirty=False)
+    update_json_file(
+        night / "campaign.json", revision=jobs[0]["record"]["build_identity"].get("commit", ""), dirty=False
+    )
     for job in jobs:
         del job["record"]["build_identity"]
     (night / "runs.jsonl").write_text("".join(f"{json.dumps(job)}\n" for job in jobs))
