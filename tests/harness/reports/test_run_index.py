@@ -132,17 +132,29 @@ def test_concurrent_writers_leave_an_index_with_every_run(tmp_path: Path, monkey
     real_render_index_page = run_index.render_index_page
     second_writer = threading.Thread(target=write_run_index_page, args=(tmp_path,))
 
-    def render_while_another_run_ends(rows: list[RunIndexRow]) -> str:
+    def render_while_another_run_ends(rows: list[RunIndexRow], results: Path) -> str:
         if threading.current_thread() is not second_writer:
             add_run(tmp_path, LATER_RUN, "violation")
             second_writer.start()
             second_writer.join(timeout=0.5)
-        return real_render_index_page(rows)
+        return real_render_index_page(rows, results)
 
     monkeypatch.setattr(run_index, "render_index_page", render_while_another_run_ends)
     write_run_index_page(tmp_path)
     second_writer.join()
     assert extract_row_outcomes((tmp_path / "index.html").read_text()) == ["violation", "pass"]
+
+
+def test_page_says_how_many_older_runs_only_the_table_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for campaign in ("pass", "violation"):
+        for name in (EARLIER_RUN, LATER_RUN):
+            add_run(tmp_path, name, campaign, campaign=campaign)
+    assert "leaves out" not in write_run_index_page(tmp_path).read_text()
+    monkeypatch.setattr(run_index, "MAX_LISTED_RUNS", 1)
+    page = write_run_index_page(tmp_path).read_text()
+    assert extract_report_links(page) == [f"{campaign}/{LATER_RUN}/report.html" for campaign in ("violation", "pass")]
+    assert "leaves out 2 older runs" in page
+    assert len(pd.read_parquet(tmp_path / "runs.parquet")) == 4
 
 
 def test_html_in_a_reason_is_escaped(tmp_path: Path) -> None:
