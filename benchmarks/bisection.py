@@ -11,21 +11,22 @@ import os
 import statistics
 import subprocess
 import tempfile
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
-from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode
-from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_function_to_replay_run_on_commit
-from splitbrain.harness.campaigns.bisected_failure import BisectedFailure
+from splitbrain.harness.adapters.builtin.builds import NODE_FOLDERS, open_project_repository
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
+from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
+from splitbrain.harness.campaigns.bisection.recipes import SimulatedReplays
+from splitbrain.harness.campaigns.bisection.result import BisectResult, summarize_search
+from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.shrink.simulated import check_reproduction_per_timing_seed
-from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -49,30 +50,20 @@ def main() -> None:
     results = []
     with scratch_folder() as folder:
         source, failure_rate = find_flaky_scenario(folder)
-        replayer = make_function_to_replay_run_on_commit(source, "sim", folder, SilentProgress())
-        should_stop = threading.Event()
-
-        def replay(commit: str, first_salt: int, times: int) -> list[RunResult]:
-            # Only the main thread receives Ctrl-C, so pass it on to the searches that are still running.
-            if should_stop.is_set():
-                raise KeyboardInterrupt
-            return replayer(commit, first_salt, times)
-
-        def run_trial(number: int) -> tuple[BisectResult, str]:
+        history = StoreHistory(open_project_repository(), NODE_FOLDERS)
+        for number in range(1, options.trials + 1):
             commits, first_bad = create_commit_history(Random(number))
-            candidates = list_commits_changing_raftnode(commits[0], commits[-1])
-            target = BisectedFailure.of(source.scenario, "sim")
-            result = bisect_commits(commits[0], candidates, "sim", replay, target, 0.01, SilentProgress())
-            return result, commits[first_bad]
-
-        with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:  # Threads suffice: the runs are subprocesses.
-            try:
-                for number, (result, commit) in enumerate(pool.map(run_trial, range(1, options.trials + 1)), 1):
-                    results.append((result, commit))
-                    verdict = "right" if has_named_commit(result, commit) else "WRONG"
-                    print(f"{number}: {verdict}, {result.runs} runs: {result.message}", flush=True)
-            finally:
-                should_stop.set()
+            recipe = SimulatedReplays(source, folder)
+            search = FailureSearch(
+                history.list_range(commits[0], commits[-1]),
+                BisectedFailure.of(source.scenario, "sim"),
+                FailureSearchSpec(batch_size=recipe.batch_size),
+            )
+            FailureRunner(search, recipe, make_local_pool(recipe, 0), SilentProgress()).run_search()
+            result = summarize_search(search)
+            results.append((result, commits[first_bad]))
+            verdict = "right" if has_named_commit(*results[-1]) else "WRONG"
+            print(f"{number}: {verdict}, {result.runs} runs: {result.message}", flush=True)
     rows = [
         Figure(
             f"the right one of {COMMITS} commits is named",

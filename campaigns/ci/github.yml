@@ -14,11 +14,14 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # for builds such as git:HEAD~1
+          fetch-depth: 0 # for bisections, and for builds such as git:HEAD~1
       - uses: actions/checkout@v6
         with:
           repository: OWNER/splitbrain # EDIT: where you get Splitbrain from; add `ref` to pin a revision
           path: .splitbrain
+      # A build with files that git neither tracks nor ignores has no commit of its own, and cannot be bisected.
+      - name: Let git ignore Splitbrain
+        run: printf '/.splitbrain/\n/results/\n' >> .git/info/exclude
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
@@ -27,14 +30,16 @@ jobs:
       - name: Allow user namespaces, and the inspection of containers
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 kernel.yama.ptrace_scope=0
 
-      # EDIT: build or install your store here.
+      # EDIT: build or install your store here. Git must ignore what this writes.
 
       # With the findings of earlier nights, the summary shows since when a failure exists, and which were not seen.
-      # With the search history, chaos continues where it stopped.
+      # With the bisections and the search history, both continue where they stopped.
       - uses: actions/cache/restore@v5
         with:
           path: |
             results/*-20*Z*/findings.json
+            results/*-20*Z*/bisections.json
+            results/*-20*Z*/bisected/*.json
             results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: splitbrain-
@@ -47,6 +52,8 @@ jobs:
         with:
           path: |
             results/*-20*Z*/findings.json
+            results/*-20*Z*/bisections.json
+            results/*-20*Z*/bisected/*.json
             results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
       - name: Pack the results # An artifact cannot have file names with a colon.

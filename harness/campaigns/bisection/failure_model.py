@@ -8,7 +8,7 @@ tests the commit with the highest expected information gain. Runs that are still
 result meanwhile, so that parallel runs do not all ask the same question.
 
 If good commits have the failure too, a failing run proves nothing either. The model then has two rates, and looks for
-the commit from which the higher one holds. A *case* is one pair of rates.
+the commit from which the higher one holds. A *case* is one assumption about the rates.
 
 R. Waeber, P. Frazier and S. Henderson describe a similar method in "Bisection search with noisy responses" (2013).
 """
@@ -24,10 +24,14 @@ from scipy import special
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.search import Probabilities, normalize, sum_log_likelihoods
 
-# The candidates for the share of a bad commit's runs that fail. All have the same prior probability.
-FAILURE_RATES = np.geomspace(0.005, 1.0, 50)
+# The candidates for the share of a bad commit's runs that fail. Without a usual rate, all are equally likely.
+FAILURE_RATES = np.geomspace(0.005, 1.0, 25)
 # The prior probability that each bad commit has a rate of its own, as when other changes make the failure rarer.
 VARYING_RATE_PRIOR = 0.1
+# Such rates scatter log-normally around the common one, typically by this factor. Without any tie to it, a good commit
+# could always be a bad one with a tiny rate, and would need twice the runs.
+VARYING_RATE_FACTOR = 3.0
+MIN_RATE_WEIGHT = 0.02  # of a rate far below the usual one, so that a few runs can overrule the prior
 NEVER = 1e-9
 # If good commits fail too: their rate, as a share of that of bad commits. A campaign reports a rise above threefold.
 BACKGROUND_SHARES = (0.01, 0.05, 0.12, 0.22, 0.35)
@@ -36,18 +40,24 @@ Counts = NDArray[np.int64]  # for each commit: its failures and its passes
 
 
 class FailureModel:
-    def __init__(self, commit_count: int, older_prior: float, *, may_fail_anywhere: bool) -> None:
-        """`older_prior` is the probability that the good end is bad as well."""
-        self._has_varying_case = not may_fail_anywhere
+    def __init__(self, commit_count: int, older_prior: float, usual_rate: float, *, may_fail_anywhere: bool) -> None:
+        """`older_prior` is the probability that the good end is bad as well.
+
+        `usual_rate` is how often the failure is known to come at least in a campaign's own runs, or 0. A replay has the
+        faults that brought it about, and so is seldom much rarer.
+        """
+        rate_priors = np.clip((FAILURE_RATES / max(usual_rate, NEVER)) ** 2, MIN_RATE_WEIGHT, 1)
+        self._has_varying_cases = not may_fail_anywhere
         if may_fail_anywhere:
             self._bad_rates = np.repeat(FAILURE_RATES, len(BACKGROUND_SHARES))
             self._good_rates = np.outer(FAILURE_RATES, BACKGROUND_SHARES).ravel()
-            case_priors = np.ones(len(self._bad_rates))
+            case_priors = np.repeat(rate_priors, len(BACKGROUND_SHARES))
         else:
             self._bad_rates = FAILURE_RATES
-            self._good_rates = np.full(len(FAILURE_RATES) + 1, NEVER)
-            fixed_priors = np.full(len(FAILURE_RATES), (1 - VARYING_RATE_PRIOR) / len(FAILURE_RATES))
-            case_priors = np.append(fixed_priors, VARYING_RATE_PRIOR)
+            self._good_rates = np.full(2 * len(FAILURE_RATES), NEVER)
+            case_priors = np.outer([1 - VARYING_RATE_PRIOR, VARYING_RATE_PRIOR], rate_priors).ravel()
+        distances = np.subtract.outer(np.log(FAILURE_RATES), np.log(FAILURE_RATES)) / np.log(VARYING_RATE_FACTOR)
+        self._scatter = special.softmax(-(distances**2) / 2, axis=0)  # P(own rate i | common rate j)
         commit_priors = np.append(older_prior, np.full(commit_count - 1, (1 - older_prior) / (commit_count - 1)))
         self._log_priors = np.log(np.outer(commit_priors, case_priors))
 
@@ -81,11 +91,12 @@ class FailureModel:
         return normalize(sum_log_likelihoods(if_good, self._compute_likelihoods_if_bad(counts)) + self._log_priors)
 
     def _compute_likelihoods_if_bad(self, counts: Counts) -> NDArray[np.float64]:
-        """Returns their logarithms, by commit and case. With varying rates, each commit averages over all rates."""
+        """Returns their logarithms, by commit and case. The cases with varying rates come last."""
         by_rate = _compute_log_likelihoods(counts, self._bad_rates)
-        if not self._has_varying_case:
+        if not self._has_varying_cases:
             return by_rate
-        return np.column_stack([by_rate, np.logaddexp.reduce(by_rate, axis=1) - np.log(len(self._bad_rates))])
+        highest = by_rate.max(axis=1, keepdims=True)
+        return np.hstack([by_rate, highest + np.log(np.exp(by_rate - highest) @ self._scatter)])
 
 
 def _count_runs(commits: Sequence[CommitEvidence]) -> Counts:

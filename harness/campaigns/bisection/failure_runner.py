@@ -21,6 +21,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 
+RECENT_JOBS = 5
+
 
 class _BatchResult(JobResult, frozen=True):
     runs: tuple[RunResult, ...] = ()
@@ -54,7 +56,7 @@ class FailureRunner:
         """Returns when the search or its time has ended. At Ctrl-C, raises `KeyboardInterrupt` once no run is left."""
         try:
             while not self._search.is_finished:
-                has_time = has_time_for(median(self._job_seconds or [0.0]))
+                has_time = has_time_for(median(self._job_seconds[-RECENT_JOBS:] or [0.0]))
                 if has_time and self._pool.has_capacity_for(Job(0, 0, self._recipe.plan, ())):
                     self._start_batch()
                 elif self._pending:

@@ -34,6 +34,7 @@ class FailureSearchSpec(NamedTuple):
     batch_size: int = 1  # the runs that a commit gets at a time
     max_batches_until_failure: int = MAX_BATCHES_UNTIL_FIRST_FAILURE  # on the bad end
     older_prior: float | None = None  # By default, the good end is as suspect as any other commit.
+    usual_rate: float = 0.0  # see `FailureModel`
     may_fail_anywhere: bool = False
     may_adopt_related_form: bool = False
     # The failed and all replays of the scenario before the search. They improve the first estimate of its rate.
@@ -49,12 +50,20 @@ class FailureSearch(Search):
         self.batch_size = spec.batch_size
         self._spec = spec
         self._model = FailureModel(
-            len(commits), spec.older_prior or 1 / len(commits), may_fail_anywhere=spec.may_fail_anywhere
+            len(commits),
+            spec.older_prior or 1 / len(commits),
+            spec.usual_rate,
+            may_fail_anywhere=spec.may_fail_anywhere,
         )
+        self._latest: tuple[list[tuple[int, int]], Probabilities] | None = None
         self._runs_of_ends: dict[int, list[RunResult]] = {0: [], self.bad_end: []}  # until the bad end has failed
 
     def compute_probabilities(self) -> Probabilities:
-        return self._model.compute_probabilities(self.commits)
+        # Each step asks several times.
+        counts = [(commit.failures, commit.passes) for commit in self.commits]
+        if self._latest is None or self._latest[0] != counts:
+            self._latest = counts, self._model.compute_probabilities(self.commits)
+        return self._latest[1]
 
     def choose_commit(self, pending: Sequence[int] = ()) -> int:
         """`pending` has the commit of each batch that is under way."""

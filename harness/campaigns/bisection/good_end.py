@@ -16,6 +16,7 @@ from typing import NamedTuple
 from scipy.special import betainc
 
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.util.stats import wilson_interval
 
 MAX_CHANCE = 0.1
 
@@ -24,6 +25,10 @@ class BuildRuns(NamedTuple):
     commit: str
     failed: int
     judged: int
+
+    @property
+    def least_rate(self) -> float:
+        return wilson_interval(self.failed, self.judged).low or 0.0
 
     def add(self, other: BuildRuns) -> BuildRuns:
         return BuildRuns(other.commit, self.failed + other.failed, self.judged + other.judged)

@@ -102,7 +102,10 @@ class NightSearch:
     def _search_failure(self, has_time_for: HasTime, max_jobs: int, progress: ProgressReporter) -> FailureSearch:
         bisection, recipe = self.bisection, self._make_recipe(progress)
         spec = FailureSearchSpec(
-            batch_size=recipe.batch_size, older_prior=OLDER_PRIOR, may_fail_anywhere=bisection.may_fail_anywhere
+            batch_size=recipe.batch_size,
+            older_prior=OLDER_PRIOR,
+            usual_rate=bisection.rate,
+            may_fail_anywhere=bisection.may_fail_anywhere,
         )
         if self._has_fallback:
             spec = spec._replace(max_batches_until_failure=MAX_REPLAYS_UNTIL_FAILURE)

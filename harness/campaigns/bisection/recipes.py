@@ -49,7 +49,7 @@ class Recipe(ABC):
         self.plan = replace(plan, block=1, stop_at_violation=plan.cluster != "sim")
         self._keeps_passes = keeps_passes
 
-    def build_commit(self, commit: str, progress: ProgressReporter) -> None:
+    def build_commit(self, commit: str, progress: ProgressReporter, /) -> None:
         """Raises `UsageError` or `ClusterError` if it does not build."""
         plan = self.plan
         fingerprint_code_under_test(plan.system, f"git:{commit}", plan.cluster, progress.print_message, plan.options)
@@ -71,7 +71,7 @@ class Recipe(ABC):
         return runs
 
     @abstractmethod
-    def _run(self, plan: Plan, first_number: int) -> list[RunResult]: ...
+    def _run(self, plan: Plan, first_number: int, /) -> list[RunResult]: ...
 
 
 class FreshSeeds(Recipe):
@@ -116,7 +116,7 @@ class RealReplays(Recipe):
         else:
             self.plan = replace(self.plan, seconds=self._scenario.plan.seconds)
 
-    def _run(self, plan: Plan, first_number: int) -> list[RunResult]:
+    def _run(self, plan: Plan, _first_number: int) -> list[RunResult]:
         scenario = self._scenario
         if plan.seconds < scenario.plan.seconds:
             scenario = cut_scenario(scenario, plan.seconds)

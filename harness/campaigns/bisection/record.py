@@ -56,7 +56,7 @@ class Bisection(msgspec.Struct, frozen=True):
     reason: str = ""  # why it is impossible, or why it is unfinished
     good: str = ""  # The commits at the ends of the range, as far as they are known.
     bad: str = ""
-    # The commits that may still be the first bad one, the likeliest first. A finished search has several only if some
+    # The likeliest candidates for the first bad commit, in that order. A finished search has several only if some
     # cannot be tested.
     suspects: tuple[Suspect, ...] = ()
     runs: int = 0  # in all nights
@@ -67,7 +67,7 @@ class Bisection(msgspec.Struct, frozen=True):
     commits: tuple[CommitEvidence, ...] = ()  # the good end first
     scenario: str = ""  # the file that is replayed, relative to the night's folder; without one, seeds are fresh
     is_unexplained: bool = False
-    rate: float = 1.0  # of the failure in the campaign's own runs
+    rate: float = 0.0  # a lower bound, in the campaign's own runs
 
     @property
     def name(self) -> str:

@@ -29,6 +29,7 @@ Probabilities = NDArray[np.float64]
 DEFAULT_ERROR = 0.01
 # A commit is skipped after so many runs that could not start, for each one that could. A busy machine may spoil one.
 MAX_UNSTARTED_RUNS = 2
+MAX_OPEN_SUSPECTS = 10  # An unfinished search may still suspect all its commits.
 
 
 class Conclusion(NamedTuple):
@@ -85,32 +86,28 @@ class Search(ABC):
         probabilities = self.compute_probabilities()
         if may_finish and probabilities[0] >= 1 - self._error:
             return Conclusion(BisectionState.OLDER)
-        ranked = [index for index in self._rank_commits(probabilities) if index]
-        group = max(self._list_groups(), key=lambda group: probabilities[group].sum())
+        group = self._find_likeliest_group(probabilities)
         is_found = may_finish and probabilities[group].sum() >= 1 - self._error
         suspects, total = [], 0.0 if is_found else probabilities[0]
-        for index in ranked:
-            if index in group or not is_found:
+        for index in self._rank_commits(probabilities):
+            if index and (index in group or not is_found):
                 suspects.append(self._make_suspect(index, probabilities))
                 total += probabilities[index]
-                if total >= 1 - self._error:
+                if total >= 1 - self._error or (not is_found and len(suspects) == MAX_OPEN_SUSPECTS):
                     break
         return Conclusion(BisectionState.FOUND if is_found else BisectionState.UNFINISHED, tuple(suspects))
 
-    def _list_groups(self) -> list[list[int]]:
-        groups: list[list[int]] = [[]]
-        for index in range(1, len(self.commits)):
-            groups[-1].append(index)
-            if not self.commits[index].skip_reason and index != self.bad_end:
-                groups.append([])
-        return groups
+    def _find_likeliest_group(self, probabilities: Probabilities) -> range:
+        count = len(self.commits)
+        starts = [index for index in range(1, count) if index == 1 or not self.commits[index - 1].skip_reason]
+        best = int(np.add.reduceat(probabilities, starts).argmax())
+        return range(starts[best], [*starts, count][best + 1])
 
     def _rank_commits(self, probabilities: Probabilities) -> list[int]:
         """In a tie, a commit that can be tested comes first, since the failure can be seen on it. Then the latest."""
-        return sorted(
-            range(len(self.commits)),
-            key=lambda index: (-round(probabilities[index], 6), bool(self.commits[index].skip_reason), -index),
-        )
+        is_skipped = [bool(commit.skip_reason) for commit in self.commits]
+        ranked: list[int] = np.lexsort((-np.arange(len(is_skipped)), is_skipped, -probabilities.round(6))).tolist()
+        return ranked
 
     def _make_suspect(self, index: int, probabilities: Probabilities) -> Suspect:
         return Suspect(self.commits[index].commit, self.commits[index].subject, float(probabilities[index]))

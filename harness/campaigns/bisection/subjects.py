@@ -168,7 +168,7 @@ class SubjectFinder:
                 continue
             # Replays of one run would not tell the rise from the failure's usual causes.
             source = "" if trigger.status == GroupStatus.RISEN else _choose_source(bucket)
-            return Subject(replace(bisection, rate=runs.failed / runs.judged), bucket.cell, source)
+            return Subject(replace(bisection, rate=runs.least_rate), bucket.cell, source)
         return impossible
 
     def _find_earlier_answer(self, trigger: Trigger, tonight: Sequence[CombinationRuns]) -> Subject | None:

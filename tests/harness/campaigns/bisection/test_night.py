@@ -1,0 +1,322 @@
+"""Tests when a night bisects, on a real repository with scripted runs and a clock that only runs advance."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.adapters.preparation.git_builds import Repository
+from splitbrain.harness.campaigns import campaign as campaign_module
+from splitbrain.harness.campaigns import job_dispatcher
+from splitbrain.harness.campaigns.bisection import night, night_search, slowdown_runner, subjects
+from splitbrain.harness.campaigns.bisection.failure_runner import run_batch_job
+from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, Suspect, read_bisections
+from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
+from splitbrain.harness.campaigns.bisection.subjects import SubjectFinder, list_triggers, select_exceeded_limits
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.history.records import ComparedBuilds, name_combinations
+from splitbrain.harness.campaigns.known_failures import UsualRate
+from splitbrain.harness.campaigns.output import writer
+from splitbrain.harness.campaigns.samples import collect_samples
+from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.stats import Estimate
+from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
+from tests.support.harness.inline_pool import InlinePool
+from tests.support.harness.scripted_bisection import (
+    LOST,
+    ScriptedRecipe,
+    create_repository,
+    make_run,
+    make_timed_run,
+    run_git,
+)
+
+FOUND, OLDER, UNFINISHED, IMPOSSIBLE = BisectionState
+RUN_SECONDS = 60
+
+
+class Project:
+    """A store whose commits from `first_bad` on lose an update in every run of a bisection."""
+
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.folder, self.clone = folder, folder / "store"
+        self.commits = create_repository(self.clone, [str(number) for number in range(16)])
+        self.first_bad = 6
+        self.replays_fail = True
+        self.now = 0.0
+        self.bisected: list[str] = []  # the kind of each run
+        clock = SimpleNamespace(monotonic=lambda: self.now)
+        for module in (night, job_dispatcher, campaign_module):
+            monkeypatch.setattr(module, "time", clock)
+        for page in (
+            "render_campaign_page",
+            "render_nights_page",
+            "write_run_index_page",
+        ):  # They take most of the time.
+            monkeypatch.setattr(writer, page, lambda *_: "")
+        monkeypatch.setattr(job_dispatcher, "write_campaign_outputs", lambda _: None)
+        monkeypatch.setattr(subjects, "open_store_history", lambda *_: StoreHistory(Repository(self.clone, "store")))
+        monkeypatch.setattr(night_search, "make_replay_recipe", partial(self._make_recipe, "replay"))
+        monkeypatch.setattr(night_search, "FreshSeeds", partial(self._make_recipe, "fresh"))
+        monkeypatch.setattr(
+            night_search, "make_local_pool", lambda recipe, _: InlinePool(partial(run_batch_job, recipe))
+        )
+
+    def _make_recipe(self, kind, *_, **__):
+        return ScriptedRecipe(partial(self.run_commit, kind))
+
+    def run_commit(self, kind, commit):
+        self.now += RUN_SECONDS
+        self.bisected.append(kind)
+        is_bad = self.commits.index(commit) >= self.first_bad and (self.replays_fail or kind == "fresh")
+        return make_run(LOST) if is_bad else make_run()
+
+    def play(self, head, failures=0, *, time="2h", dirty=False, matrix=None, **fields) -> list[Bisection]:
+        """The first runs of the night fail."""
+        fake = FakeRunner(lambda _: make_run(LOST).findings if len(fake.runs) <= failures else None)
+
+        def run_on_head(plan, progress, argv):
+            self.now += RUN_SECONDS
+            record = fake(plan, progress, argv)
+            scenario = replace(generate_scenario(plan), failure=FailedCheck("history", "register"), signature=LOST)
+            Path(record.run, "scenario.json").write_bytes(encode_scenario(scenario))
+            identity = BuildIdentity(commit=self.commits[head], dirty=dirty)
+            return replace(record, wall_seconds=RUN_SECONDS, build_identity=identity)
+
+        self.bisected.clear()
+        campaign = Campaign("nightly", (matrix or Matrix(seeds="1..6"),), time=time, **fields)
+        self.report = run_fake_campaign(self.folder / "results", run_on_head, campaign, file_folder=self.folder)
+        return read_bisections(self.report.folder)
+
+    def mark(self, status: str) -> None:
+        (self.folder / "known.toml").write_text(f'[[failure]]\nsignature = "{LOST}"\nstatus = "{status}"\n')
+
+    def find_culprit(self, bisections: list[Bisection]) -> int:
+        (bisection,) = bisections
+        return self.commits.index(bisection.culprit.commit)
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.setattr(campaign_module, "run_experiments_on_new_failures", lambda *_: None)
+    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 0.0)
+    monkeypatch.setattr(job_dispatcher, "compute_reserved_seconds", lambda *_: 0.0)
+    return Project(tmp_path, monkeypatch)
+
+
+def test_new_failure_is_bisected_once_from_the_last_good_build(project):
+    assert project.play(0) == project.play(3) == []
+    bisections = project.play(12, 4)
+    assert project.find_culprit(bisections) == 6
+    assert (bisections[0].good, bisections[0].bad) == (project.commits[3], project.commits[12])
+    assert bisections[0].describe().startswith(f"since {project.commits[6][:12]} (Change 6), with a probability of 99")
+    assert set(project.bisected) == {"replay"}
+    assert (project.report.outcome, project.report.results.run_count) == (Outcome.VIOLATION, 6)
+    assert project.play(13, 4) == bisections
+    assert not project.bisected
+
+
+def test_failure_that_was_clearly_gone_is_bisected_again(project):
+    project.play(0)
+    project.play(7, 6)
+    project.play(9, matrix=Matrix(seeds="1..20"))
+    project.first_bad = 11
+    assert project.find_culprit(project.play(12, 6)) == 11
+
+
+def test_failure_that_is_back_is_bisected_again_and_a_known_one_is_not(project):
+    project.play(0)
+    project.play(7, 4)
+    project.mark("known")
+    assert project.play(8, 4) == []
+    project.mark("fixed")
+    project.play(9)
+    project.first_bad = 11
+    bisections = project.play(12, 4)
+    assert (bisections[0].status, project.find_culprit(bisections)) == (GroupStatus.BACK, 11)
+
+
+def test_risen_failure_is_bisected_with_fresh_seeds(project, monkeypatch):
+    project.mark("known")
+    project.play(0, 1, matrix=Matrix(seeds="1..20"))
+    usual = UsualRate(collect_samples(project.report.results)[0].setup, 1, 100, 30)
+    marks = (replace(project.report.known[0], rates=(usual,)),)
+    monkeypatch.setattr(job_dispatcher, "read_known_failures", lambda _: marks)
+    bisections = project.play(12, 6)
+    assert (bisections[0].status, project.find_culprit(bisections)) == (GroupStatus.RISEN, 6)
+    assert set(project.bisected) == {"fresh"}
+
+
+def test_bug_that_the_good_end_has_too_is_older(project):
+    project.play(8)
+    (bisection,) = project.play(12, 4)
+    assert (bisection.state, bisection.culprit) == (OLDER, None)
+    assert bisection.describe().startswith("older than these commits")
+
+
+def test_fresh_seeds_take_over_if_replays_do_not_fail(project):
+    project.replays_fail = False
+    project.play(0)
+    assert project.find_culprit(project.play(12, 4)) == 6
+    assert project.bisected[-1] == "fresh"
+
+
+def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project):
+    project.play(0)
+    (first,) = project.play(12, 4, time="9m")
+    assert (first.state, first.culprit, first.runs) == (UNFINISHED, None, 3)
+    assert f"{project.commits[0][:12]}..{project.commits[12][:12]}" in first.describe()
+    assert first.suspects[0].label in first.describe()
+    assert Path(shlex.split(first.command)[-1]).is_file()
+    results, kept = project.folder / "results", project.folder / "kept"
+    for line in (Path(__file__).parents[4] / "campaigns/ci/github.yml").read_text().splitlines():
+        for file in project.folder.glob(line.strip()) if line.strip().startswith("results/") else ():
+            (kept / file.relative_to(results)).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file, kept / file.relative_to(results))
+    shutil.rmtree(results)
+    kept.rename(results)
+    bisections = project.play(13)
+    assert project.find_culprit(bisections) == 6
+    assert bisections[0].runs == 3 + project.bisected.count("replay")
+    assert project.report.outcome == Outcome.PASS
+    assert project.play(14) == []
+
+
+def test_bisection_gives_up_after_too_many_runs(project, monkeypatch):
+    monkeypatch.setattr(night_search, "MAX_BATCHES", 3)
+    project.play(0)
+    (bisection,) = project.play(12, 4)
+    assert bisection.describe() == "not bisected: 3 runs did not decide it"
+    project.play(12, 4)
+    assert not project.bisected
+
+
+def test_nothing_is_bisected_if_turned_off_or_without_a_repository(project, monkeypatch):
+    project.play(0)
+    assert project.play(12, 4, bisect=False) == []
+    assert project.play(12, 4, matrix=Matrix(seeds="1..6", builds=("bug:no-dedup",))) == []
+    monkeypatch.setattr(subjects, "open_store_history", lambda *_: None)
+    assert project.play(12, 4) == []
+
+
+def test_uncommitted_changes_are_the_reason_and_stay(project):
+    project.play(0)
+    (project.clone / "store.py").write_text("mine")
+    (bisection,) = project.play(12, 4, dirty=True)
+    assert bisection.state == IMPOSSIBLE
+    assert "uncommitted changes, such as store.py" in bisection.reason
+    assert (project.clone / "store.py").read_text() == "mine"
+    assert project.find_culprit(project.play(12, 4)) == 6
+
+
+def test_shallow_clone_is_the_reason(project):
+    run_git(project.folder, "clone", "--quiet", "--depth=1", f"file://{project.clone}", "shallow")
+    project.clone = project.folder / "shallow"
+    project.play(0)
+    assert "shallow" in project.play(15, 4)[0].reason
+
+
+@pytest.mark.parametrize(
+    "earlier", [{"head": 12}, {"head": 14}, {"head": 0, "dirty": True}, {"head": 0, "matrix": Matrix("1..6", nodes=3)}]
+)
+def test_good_end_must_be_a_committed_ancestor_that_ran_the_combination(project, earlier):
+    project.play(**earlier)
+    (bisection,) = project.play(12, 4)
+    assert (bisection.state, bisection.reason) == (IMPOSSIBLE, subjects.NO_GOOD_BUILD_REASON)
+
+
+def test_machine_with_workers_runs_no_store(project):
+    project.play(0)
+    project.play(12, 4, bisect=False)
+    report = project.report
+    finder = SubjectFinder(report.folder, report.metadata, has_workers=True)
+    (subject,) = finder.find_subjects(report.results, list_triggers(report.results, report.known))
+    assert subject.bisection.reason == subjects.WORKERS_REASON
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, OSError, RuntimeError])
+def test_interrupt_or_error_leaves_the_night_as_it_was(project, error):
+    def fail(*_):
+        raise error
+
+    project.play(0)
+    project.run_commit = fail
+    (bisection,) = project.play(12, 4)
+    assert (bisection.state, project.report.ended, project.report.outcome) == (UNFINISHED, True, Outcome.VIOLATION)
+
+
+@pytest.mark.parametrize(
+    "failures, fields, least, runs",
+    [(2, {}, 1, 20), (0, {}, 1, 29), (2, {"bisect": False}, 1, 29), (2, {}, 26, 26)],
+    ids=["a third", "nothing to bisect", "turned off", "least comes first"],
+)
+def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, runs):
+    project.play(0)
+    project.play(12, failures, time="30m", matrix=Matrix(seeds="fresh", least=least), **fields)
+    assert project.report.results.run_count == runs
+    assert runs + len(project.bisected) <= 30
+
+
+def make_comparison(low, high, limit="p50=10%", figure="p50", combination="", commit=""):
+    ratios = {figure: Estimate((low + high) / 2, low, high)}
+    identity = BuildIdentity(commit=commit)
+    return ComparedBuilds(combination, identity, "", BuildIdentity(), Outcome.VIOLATION, "", ratios, limit, "")
+
+
+@pytest.mark.parametrize(
+    "comparison, exceeded",
+    [
+        (make_comparison(1.2, 1.5), {"p50": 0.1}),
+        (make_comparison(1.05, 1.5), {}),
+        (make_comparison(1.2, 1.5, "cpu=10%"), {}),
+        (make_comparison(0.6, 0.8, "10%", "throughput"), {"throughput": 0.1}),
+        (make_comparison(1.2, 1.5, "10%", "throughput"), {}),
+    ],
+)
+def test_only_a_limit_that_is_certainly_exceeded_is_followed(comparison, exceeded):
+    assert select_exceeded_limits(comparison) == exceeded
+
+
+def test_slowdown_is_bisected_once_from_its_baseline(project, monkeypatch):
+    def compare(metadata, _comparisons):
+        return [make_comparison(1.2, 1.5, combination=name_combinations(metadata.cells)[0], commit=project.commits[12])]
+
+    def run_pair(_plan, spec, *_):
+        is_slow = project.run_commit("pair", spec.b.removeprefix("git:")).findings
+        return [make_timed_run(), make_timed_run(p50=1.4 if is_slow else 1.0)]
+
+    for module in (campaign_module, slowdown_runner):
+        monkeypatch.setattr(module, "validate_builds_and_make_run_plan", lambda spec, _: spec.plan)
+    monkeypatch.setattr(campaign_module, "_run_comparisons", lambda report, _: report)
+    monkeypatch.setattr(night, "summarize_comparisons", compare)
+    monkeypatch.setattr(slowdown_runner, "run_pair", run_pair)
+    matrix = Matrix(seeds="1..2", nodes=3, against="git:HEAD~14", limit="p50=10%,cpu=10%")
+    (unfinished,) = project.play(12, matrix=matrix, time="4m")
+    assert shlex.split(unfinished.command)[-4:] == ["--limit", "p50=10%", "--nodes", "3"]
+    bisections = project.play(12, matrix=matrix)
+    assert (bisections[0].good, project.find_culprit(bisections)) == (project.commits[1], 6)
+    assert project.play(12, matrix=matrix) == bisections
+    assert not project.bisected
+    assert "not a revision" in project.play(12, matrix=replace(matrix, against="image:old"))[0].reason
+
+
+def test_several_suspects_are_no_culprit():
+    suspects = (Suspect("a" * 40, "One", 0.5), Suspect("b" * 40, "Two", 0.5))
+    bisection = Bisection(FOUND, "", LOST, suspects=suspects)
+    assert bisection.culprit is None
+    assert "no run can rule out: bbbb" in bisection.describe()
+
+
+def test_damaged_record_counts_as_none(tmp_path):
+    (tmp_path / "bisections.json").write_text('[{"state": 1')
+    assert read_bisections(tmp_path) == []

@@ -1,0 +1,65 @@
+"""Tests what makes the runs of a bisection short."""
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.recipes import RealReplays, cut_scenario, delete_runs_without_failure
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.scripted_bisection import LOST, make_run
+
+TARGET = BisectedFailure(Failure(LOST))
+SCENARIO = replace(generate_scenario(Plan(faults=("partition", "kill"), seconds=30)), operations=())
+
+
+def fail_at(seconds):
+    run = make_run(LOST)
+    return replace(run, findings=[replace(run.findings[0], at_ns=seconds and seconds * SECOND)])
+
+
+def plan_after(*runs, scenario=SCENARIO):
+    recipe = RealReplays(scenario, keeps_passes=True)
+    for run in runs:
+        recipe.learn([run], TARGET)
+    return recipe.make_plan("abc", is_bad_end=False)
+
+
+def test_runs_stop_at_a_violation_until_another_failure_has_stopped_one():
+    assert plan_after(make_run(), fail_at(20)).stop_at_violation
+    stopped = replace(make_run("stale-read"), operations={"ok": 0})
+    assert not plan_after(stopped, make_run()).stop_at_violation
+
+
+@pytest.mark.parametrize(
+    "times, seconds", [((4, 8, 6), 12), ((4, 8), 30), ((4, 8, 25), 30), ((4, 8, None), 30), ((4, 4, 4, 6), 10)]
+)
+def test_replays_are_cut_once_several_have_all_failed_early(times, seconds):
+    assert plan_after(*map(fail_at, times)).seconds == seconds
+
+
+def test_scenario_without_recorded_operations_is_not_cut():
+    assert plan_after(*map(fail_at, (4, 4, 4)), scenario=replace(SCENARIO, operations=None)).seconds == 30
+
+
+def test_cut_keeps_the_earlier_faults_as_they_were():
+    cut = cut_scenario(SCENARIO, 12)
+    assert 0 < len(cut.faults) < len(SCENARIO.faults)
+    assert cut.faults[0] == SCENARIO.faults[0]
+    assert all(fault.until <= cut.plan.faults_end_ns for fault in cut.faults if isinstance(fault.until, int))
+
+
+def test_only_the_bad_end_checks_the_adapter():
+    recipe = RealReplays(SCENARIO, keeps_passes=True)
+    assert not recipe.make_plan("abc", is_bad_end=True).skip_adapter_check
+    assert recipe.make_plan("abc", is_bad_end=False).skip_adapter_check
+
+
+def test_only_runs_without_a_failure_are_deleted(tmp_path):
+    for name in ("passed", "failed"):
+        (tmp_path / name).mkdir()
+    runs = [replace(make_run(), run=str(tmp_path / "passed")), replace(make_run("x"), run=str(tmp_path / "failed"))]
+    delete_runs_without_failure(runs)
+    assert [path.name for path in tmp_path.iterdir()] == ["failed"]

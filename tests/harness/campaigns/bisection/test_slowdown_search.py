@@ -1,0 +1,116 @@
+"""Tests the search for the first commit that exceeds a limit, with scripted pairs of runs."""
+
+import math
+from random import Random
+
+import pytest
+
+from splitbrain.harness.campaigns.bisection import slowdown_runner
+from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
+from splitbrain.harness.campaigns.bisection.result import summarize_search
+from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.scripted_bisection import MessageLog, make_timed_run
+from tests.support.sampling import scaled_count, seeds
+
+
+@pytest.fixture
+def bisect(monkeypatch):
+    def bisect(figures_of, limits=None, broken=(), plans=None):
+        def validate(spec, _progress):
+            if spec.b.removeprefix("git:") in broken:
+                raise UsageError("it does not build")
+            return spec.plan
+
+        def run_pair(plan, spec, *_):
+            assert spec.a == "git:0"
+            if plans is not None:
+                plans.append(plan)
+            return [make_timed_run(), make_timed_run(**figures_of(int(spec.b.removeprefix("git:"))))]
+
+        monkeypatch.setattr(slowdown_runner, "validate_builds_and_make_run_plan", validate)
+        monkeypatch.setattr(slowdown_runner, "run_pair", run_pair)
+        commits = [CommitEvidence(str(index), f"Change {index}") for index in range(31)]
+        search, log = SlowdownSearch(commits, limits or {"p50": 0.1}, 0.01), MessageLog()
+        slowdown_runner.SlowdownRunner(search, Plan(seconds=0), log).run_search()
+        assert all("; suspect: " in line for line in log.lines)
+        return search
+
+    return bisect
+
+
+def slow_from(first, factor=1.4, figure="p50"):
+    return lambda index: {figure: factor if index >= first else 1.0}
+
+
+def list_suspects(search):
+    state, suspects, _ = search.conclude()
+    assert state == BisectionState.FOUND
+    return [int(suspect.commit) for suspect in suspects]
+
+
+@pytest.mark.parametrize("first", [1, 12, 30])
+def test_clear_step_takes_few_pairs(bisect, first):
+    search = bisect(slow_from(first))
+    assert list_suspects(search) == [first]
+    assert search.run_count <= 2 * 12
+    assert "is the first to exceed the limit p50=10%" in summarize_search(search, limit=search.limit).message
+
+
+def test_noise_and_disturbed_pairs_seldom_mislead(bisect):
+    correct = 0
+    for seed in seeds(40):
+        rng = Random(seed)
+        first = rng.randint(1, 30)
+
+        def measure(index, first=first, rng=rng):
+            noise = rng.gauss(0, 0.3 if rng.random() < 0.05 else 0.06)
+            return {"p50": (1.25 if index >= first else 1) * math.exp(noise)}
+
+        correct += bisect(measure).conclude().suspects[0].commit == str(first)
+    assert correct >= scaled_count(38)
+
+
+def test_earlier_slowdown_within_the_limit_is_not_blamed(bisect):
+    assert list_suspects(bisect(lambda index: {"p50": 1.0 if index < 5 else 1.04 if index < 20 else 1.4})) == [20]
+
+
+def test_commit_at_the_limit_stays_a_suspect(bisect):
+    search = bisect(lambda index: {"p50": 1.0 if index < 11 else 1.1 if index == 11 else 1.4})
+    assert set(list_suspects(search)) == {11, 12}
+    assert search.commits[11].skip_reason.startswith("too close to the limit")
+
+
+@pytest.mark.parametrize("factor, reason", [(1.0, "within the limit"), (0.5, "within the limit"), (1.1, "too close")])
+def test_bad_end_that_keeps_the_limit_blames_no_commit(bisect, factor, reason):
+    conclusion = bisect(slow_from(12, factor)).conclude()
+    assert conclusion.state == BisectionState.IMPOSSIBLE
+    assert reason in conclusion.reason
+
+
+def test_less_throughput_is_worse_and_more_is_not(bisect):
+    assert list_suspects(bisect(slow_from(12, 0.7, "throughput"), {"throughput": 0.1})) == [12]
+    assert bisect(slow_from(12, 1.4, "throughput"), {"throughput": 0.1}).conclude().state == BisectionState.IMPOSSIBLE
+
+
+def test_figure_that_exceeds_its_limit_is_followed(bisect):
+    search = bisect(slow_from(12, figure="cpu"), {"p50": 0.1, "cpu": 0.2})
+    assert (search.limit, list_suspects(search)) == ("cpu=20%", [12])
+
+
+def test_commits_without_a_build_or_a_figure_are_skipped(bisect):
+    search = bisect(lambda index: {"p50": math.nan} if index == 10 else slow_from(12)(index), broken={"11", "15"})
+    assert list_suspects(search) == [12, 11, 10]
+
+
+@pytest.mark.parametrize("end", ["0", "30"])
+def test_end_that_does_not_build_makes_the_search_impossible(bisect, end):
+    assert f"revision {end} cannot be tested" in bisect(slow_from(12), broken={end}).conclude().reason
+
+
+@pytest.mark.parametrize("figure, has_faults", [("p50", False), ("failover", True)])
+def test_runs_have_faults_only_for_a_figure_that_needs_them(bisect, figure, has_faults):
+    plans = []
+    bisect(slow_from(12, figure=figure), {figure: 0.1}, plans=plans)
+    assert {bool(plan.faults) for plan in plans} == {has_faults}

@@ -1,0 +1,72 @@
+"""Bisects without clusters: a function decides what each run of a commit finds."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Container
+from pathlib import Path
+
+from splitbrain.harness.campaigns.bisection.recipes import Recipe
+from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import ProgressReporter
+from tests.support.harness.fake_campaign import make_result_with_findings
+
+LOST = "lost-update"
+
+
+def make_run(*signatures: str) -> RunResult:
+    findings = (Finding(Outcome.VIOLATION, Check.HISTORY, *signature.split("/")) for signature in signatures)
+    return make_result_with_findings(Plan(), *findings)
+
+
+def make_timed_run(**figures: float) -> RunMetrics:
+    return RunMetrics(make_run(), {metric.key: figures.get(metric.key, 1.0) for metric in METRICS})
+
+
+class ScriptedRecipe(Recipe):
+    def __init__(self, run_commit: Callable[[str], RunResult], broken: Container[str] = (), batch_size: int = 1):
+        super().__init__(Plan())
+        self.batch_size = batch_size
+        self.plans: list[Plan] = []  # of the batches so far
+        self._run_commit = run_commit
+        self._broken = broken
+
+    def build_commit(self, commit: str, _progress: ProgressReporter) -> None:
+        if commit in self._broken:
+            raise UsageError("it does not build\nsyntax error")
+
+    def _run(self, plan: Plan, _first_number: int) -> list[RunResult]:
+        self.plans.append(plan)
+        return [self._run_commit(plan.build.removeprefix("git:")) for _ in range(self.batch_size)]
+
+
+class MessageLog(ProgressReporter):
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+    def print_message(self, message: str) -> None:
+        self.lines.append(message)
+
+
+def run_git(folder: Path, *words: str, stdin: str = "") -> str:
+    argv = ["git", "-C", str(folder), "-c", "user.name=Test", "-c", "user.email=test@example.com", *words]
+    return subprocess.run(argv, input=stdin, capture_output=True, text=True, check=True).stdout.strip()
+
+
+def create_repository(folder: Path, versions: list[str], file: str = "store.py") -> list[str]:
+    """Commits each version of the file as "Change N", and returns the hashes."""
+    folder.mkdir(exist_ok=True)
+    run_git(folder, "init", "--quiet", "--initial-branch=main")
+    stream = "".join(
+        f"commit refs/heads/main\ncommitter Test <test@example.com> {number + 1} +0000\n"
+        f"data <<END\nChange {number}\nEND\nM 644 inline {file}\ndata {len(text.encode())}\n{text}\n"
+        for number, text in enumerate(versions)
+    )
+    run_git(folder, "fast-import", "--quiet", stdin=stream)
+    run_git(folder, "reset", "--quiet", "--hard")
+    return run_git(folder, "rev-list", "--reverse", "HEAD").split()
