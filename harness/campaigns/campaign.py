@@ -65,6 +65,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 
 HASHED_PACKAGES = ("harness", "checker", "workloads")
+EXPERIMENTS_SHARE = 1 / 3  # of the time after the comparisons; they get more if the bisections end early
 
 
 def run_campaign(
@@ -143,14 +144,16 @@ def _explain_failures(
     *,
     with_experiments: bool,
 ) -> None:
-    """Bisections and experiments share what is left of the budget. Each may use half, and what the other leaves."""
+    """Bisections and experiments share what is left of the budget. Bisections come first, but leave some of it."""
     budget_seconds = compute_total_budget_seconds(report)
     # Without a budget, the time for the two does not depend on how long shrinking and comparisons have taken.
     started = runs_ended if report.metadata.budget_seconds else time.monotonic()
     if bisections:
         seconds = budget_seconds - report.results.elapsed_seconds - (time.monotonic() - started)
         if with_experiments:
-            seconds -= min(seconds / 2, compute_reserved_seconds(report.results, report.known, budget_seconds))
+            seconds -= min(
+                EXPERIMENTS_SHARE * seconds, compute_reserved_seconds(report.results, report.known, budget_seconds)
+            )
         bisections.run_all(report, seconds)
     # This comes last, because it may leave threads behind, and all other steps fork.
     if with_experiments:

@@ -116,7 +116,7 @@ BisectSystemOption = Annotated[
     typer.Option(rich_help_panel="With --limit", help="Your adapter's file. splitbrain is the built-in Raft store."),
 ]
 BisectTimeOption = Annotated[
-    float, typer.Option("--time", help="Length of each run in seconds.", show_default="9, or 15 with faults")
+    float, typer.Option("--time", help="Length of each run in seconds.", show_default="10, or 15 with faults")
 ]
 
 

@@ -40,11 +40,10 @@ Counts = NDArray[np.int64]  # for each commit: its failures and its passes
 
 
 class FailureModel:
-    def __init__(self, commit_count: int, older_prior: float, usual_rate: float, *, may_fail_anywhere: bool) -> None:
-        """`older_prior` is the probability that the good end is bad as well.
+    def __init__(self, commit_priors: Probabilities, usual_rate: float, *, may_fail_anywhere: bool) -> None:
+        """`usual_rate` is how often the failure is known to come at least in a campaign's own runs, or 0.
 
-        `usual_rate` is how often the failure is known to come at least in a campaign's own runs, or 0. A replay has the
-        faults that brought it about, and so is seldom much rarer.
+        A replay has the faults that brought it about, and so seldom fails much less often.
         """
         rate_priors = np.clip((FAILURE_RATES / max(usual_rate, NEVER)) ** 2, MIN_RATE_WEIGHT, 1)
         self._has_varying_cases = not may_fail_anywhere
@@ -58,7 +57,6 @@ class FailureModel:
             case_priors = np.outer([1 - VARYING_RATE_PRIOR, VARYING_RATE_PRIOR], rate_priors).ravel()
         distances = np.subtract.outer(np.log(FAILURE_RATES), np.log(FAILURE_RATES)) / np.log(VARYING_RATE_FACTOR)
         self._scatter = special.softmax(-(distances**2) / 2, axis=0)  # P(own rate i | common rate j)
-        commit_priors = np.append(older_prior, np.full(commit_count - 1, (1 - older_prior) / (commit_count - 1)))
         self._log_priors = np.log(np.outer(commit_priors, case_priors))
 
     def compute_probabilities(self, commits: Sequence[CommitEvidence]) -> Probabilities:

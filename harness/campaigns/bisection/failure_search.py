@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import numpy as np
+
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.bisection.failure_model import FailureModel
@@ -34,6 +36,7 @@ class FailureSearchSpec(NamedTuple):
     batch_size: int = 1  # the runs that a commit gets at a time
     max_batches_until_failure: int = MAX_BATCHES_UNTIL_FIRST_FAILURE  # on the bad end
     older_prior: float | None = None  # By default, the good end is as suspect as any other commit.
+    culprits: frozenset[str] = frozenset()  # the commits of other failures
     usual_rate: float = 0.0  # see `FailureModel`
     may_fail_anywhere: bool = False
     may_adopt_related_form: bool = False
@@ -49,12 +52,8 @@ class FailureSearch(Search):
         self.target = target
         self.batch_size = spec.batch_size
         self._spec = spec
-        self._model = FailureModel(
-            len(commits),
-            spec.older_prior or 1 / len(commits),
-            spec.usual_rate,
-            may_fail_anywhere=spec.may_fail_anywhere,
-        )
+        priors = _assign_priors(commits, spec)
+        self._model = FailureModel(priors, spec.usual_rate, may_fail_anywhere=spec.may_fail_anywhere)
         self._latest: tuple[list[tuple[int, int]], Probabilities] | None = None
         self._runs_of_ends: dict[int, list[RunResult]] = {0: [], self.bad_end: []}  # until the bad end has failed
 
@@ -129,3 +128,10 @@ class FailureSearch(Search):
             end.failures, end.passes = self.target.count_runs(runs)
             end.unjudged, end.skip_reason = 0, ""
         return True
+
+
+def _assign_priors(commits: Sequence[CommitEvidence], spec: FailureSearchSpec) -> Probabilities:
+    """One bug often has several signatures, so the culprit of another failure is as suspect as all other commits."""
+    older = spec.older_prior or 1 / len(commits)
+    weights = np.array([len(commits) if each.commit in spec.culprits else 1 for each in commits[1:]])
+    return np.append(older, (1 - older) * weights / weights.sum())

@@ -83,7 +83,9 @@ class NightBisections:
         for search in searches:
             if search.bisection.state == BisectionState.UNFINISHED and has_time_for(0):
                 self._progress.print_message(f"bisecting {search.bisection.name}")
+                found = (each.bisection.culprit for each in searches if each.bisection.signature)
+                culprits = frozenset(culprit.commit for culprit in found if culprit)
                 try:
-                    search.advance(has_time_for, self._max_jobs, self._progress)
+                    search.advance(has_time_for, self._max_jobs, culprits, self._progress)
                 finally:
                     write_bisections(self._folder, [each.bisection for each in searches])

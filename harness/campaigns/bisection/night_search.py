@@ -63,17 +63,20 @@ class NightSearch:
                 self._keep_scenario(subject.source)
             self.bisection = replace(self.bisection, reason=UNFINISHED_REASON, command=self._format_command())
 
-    def advance(self, has_time_for: HasTime, max_jobs: int, progress: ProgressReporter) -> None:
+    def advance(
+        self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
+    ) -> None:
+        """`culprits` are the commits of the night's other failures."""
         if self.bisection.limit:
             limits = parse_performance_limits(self.bisection.limit)
             search = SlowdownSearch(self.bisection.commits, limits, DEFAULT_ERROR, self.bisection.runs)
             plan = replace(make_comparison_plan(self._cell.plan), out=str(self._folder / BISECTIONS_FOLDER))
             runner = SlowdownRunner(search, plan, progress, keeps_passes=False)
             self._run_search(search, runner, has_time_for, MAX_BATCHES)
-        elif self._search_failure(has_time_for, max_jobs, progress).is_failure_missing and self._has_fallback:
+        elif self._search_failure(has_time_for, max_jobs, culprits, progress).is_failure_missing and self._has_fallback:
             progress.print_message("replays do not bring the failure back: going on with fresh seeds")
             self._forget_replays()
-            self._search_failure(has_time_for, max_jobs, progress)
+            self._search_failure(has_time_for, max_jobs, culprits, progress)
 
     @property
     def _has_fallback(self) -> bool:
@@ -87,7 +90,8 @@ class NightSearch:
         except UsageError:
             self._forget_replays()
             return
-        scenario = replace(scenario, signature=self.bisection.signature.removeprefix(self._prefix))
+        if not self.bisection.is_unexplained:  # The run may be named after another of its violations.
+            scenario = replace(scenario, signature=self.bisection.signature.removeprefix(self._prefix))
         path.parent.mkdir(exist_ok=True)
         write_atomically(path, encode_portable_scenario(scenario, path.parent).decode())
         self.bisection = replace(self.bisection, scenario=str(path.relative_to(self._folder)))
@@ -99,11 +103,14 @@ class NightSearch:
             self.bisection, state=BisectionState.UNFINISHED, scenario="", commits=commits, suspects=()
         )
 
-    def _search_failure(self, has_time_for: HasTime, max_jobs: int, progress: ProgressReporter) -> FailureSearch:
+    def _search_failure(
+        self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
+    ) -> FailureSearch:
         bisection, recipe = self.bisection, self._make_recipe(progress)
         spec = FailureSearchSpec(
             batch_size=recipe.batch_size,
             older_prior=OLDER_PRIOR,
+            culprits=culprits,
             usual_rate=bisection.rate,
             may_fail_anywhere=bisection.may_fail_anywhere,
         )

@@ -4,14 +4,19 @@ A pair of runs compares a commit with the good end, and gives the logarithm of h
 *level* is what many pairs would give on average. A commit is bad if its level is above the limit, and so are all
 later ones.
 
-Most good commits have the level 0, and most bad ones share one level, so that a clear step needs about one pair for
-each halving. But any commit may have a level of its own, since speed also drifts. The noise of a pair is unknown and
-is estimated along the way. It has Student's t-distribution, so that a single disturbed pair proves little.
+The model is one *step*: most commits before it have the level 0, and most after it that of the bad end. So a clear
+step needs about one pair for each halving. A step that stays within the limit blames no commit. Any commit may also
+have a level of its own, since speed drifts too.
+
+The noise of a pair is unknown, and is estimated along the way. It has Student's t-distribution, so that a single
+disturbed pair proves little.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -25,28 +30,42 @@ DEGREES_OF_FREEDOM = 4
 # The candidates for a level's distance from the limit. Small ones are likelier.
 DISTANCES = np.arange(0.01, 3.0, 0.02)
 DISTANCE_LOG_PRIORS = np.log(normalize(-np.log(DISTANCES + 0.1)))
+OFFSETS = np.concatenate([-DISTANCES, DISTANCES])
+IS_ABOVE = OFFSETS > 0
+LEVEL_LOG_PRIORS = np.tile(DISTANCE_LOG_PRIORS, 2)
 OWN_LEVEL_PRIOR = 0.2
-WITHIN_LIMIT_PRIOR = 0.2  # that the bad end is not bad
+NO_STEP_ODDS = 0.2
+
+
+class _LogLikelihoods(NamedTuple):
+    """Of one commit's pairs, by spread and level."""
+
+    by_level: NDArray[np.float64]
+    if_good: NDArray[np.float64]  # for any level after the step
+    if_stepped: NDArray[np.float64]  # It has that level, or its own one on the same side of the limit.
 
 
 def compute_slowdown_probabilities(log_ratios: Sequence[Sequence[float]], log_limit: float) -> Probabilities:
     """Takes each commit's pairs. The probability of commit 0 is that no commit exceeds the limit."""
-    count = len(log_ratios)
-    if_good = np.zeros((count, len(SPREADS), 1))
-    if_bad = np.zeros((count, len(SPREADS), len(DISTANCES)))
-    for index, measured in enumerate(log_ratios):
-        if measured:
-            values = np.clip(measured, log_limit - DISTANCES[-1], log_limit + DISTANCES[-1])
-            above = _compute_log_likelihoods(values, log_limit + DISTANCES)
-            below = _compute_log_likelihoods(values, log_limit - DISTANCES)
-            if_good[index] = _allow_own_level(_compute_log_likelihoods(values, np.zeros(1)), below)
-            if_bad[index] = _allow_own_level(above, above)
-    log_weights = sum_log_likelihoods(if_good, if_bad)
-    log_weights[0] = if_good.sum(axis=0)
-    priors = np.append(WITHIN_LIMIT_PRIOR, np.full(count - 1, (1 - WITHIN_LIMIT_PRIOR) / (count - 1)))
-    joint = normalize(log_weights + DISTANCE_LOG_PRIORS + np.log(priors)[:, None, None])
-    probabilities: Probabilities = joint.sum(axis=(1, 2))
+    commits = [_weigh_commit(tuple(measured), log_limit) for measured in log_ratios]
+    if_good = np.array([commit.if_good for commit in commits])
+    if_stepped = np.array([*(commit.if_stepped for commit in commits[:-1]), commits[-1].by_level])
+    # By the commit of the step, the spread, and the level after the step. A step at commit 0 stands for none.
+    log_weights = sum_log_likelihoods(if_good, if_stepped) - np.log(len(commits) - 1)
+    log_weights[0] = if_good.sum(axis=0) + np.log(NO_STEP_ODDS)
+    joint = normalize(log_weights + LEVEL_LOG_PRIORS)
+    probabilities: Probabilities = joint[..., IS_ABOVE].sum(axis=(1, 2))
+    probabilities[0] = max(0.0, 1 - probabilities[1:].sum())
     return probabilities
+
+
+@lru_cache(maxsize=256)  # A step changes only one commit.
+def _weigh_commit(measured: tuple[float, ...], log_limit: float) -> _LogLikelihoods:
+    values = np.clip(measured, log_limit - DISTANCES[-1], log_limit + DISTANCES[-1])
+    by_level = _compute_log_likelihoods(values, log_limit + OFFSETS)
+    below, above = by_level[:, ~IS_ABOVE], by_level[:, IS_ABOVE]
+    if_good = _allow_own_level(_compute_log_likelihoods(values, np.zeros(1)), below)
+    return _LogLikelihoods(by_level, if_good, np.hstack([_allow_own_level(side, side) for side in (below, above)]))
 
 
 def _compute_log_likelihoods(values: NDArray[np.float64], levels: NDArray[np.float64]) -> NDArray[np.float64]:

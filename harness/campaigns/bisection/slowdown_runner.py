@@ -21,7 +21,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import COMPARISON_SIDES, MAX_COMPARISON_BASELINE_SECONDS, Plan
+from splitbrain.harness.config.plan import COMPARISON_SIDES, MIN_RUN_SECONDS, Plan
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
@@ -41,7 +41,7 @@ def _drop_unmeasured_faults(plan: Plan, figures: Collection[str]) -> Plan:
     if not should_alternate_load_between_builds(plan) or not FIGURES_UNDER_FAULTS.isdisjoint(figures):
         return plan
     explicit_fields = tuple(sorted({*plan.explicit_fields, "faults"}))
-    seconds = plan.seconds or MAX_COMPARISON_BASELINE_SECONDS
+    seconds = plan.seconds or MIN_RUN_SECONDS
     return replace(plan, faults=(), seconds=seconds, explicit_fields=explicit_fields)
 
 

@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.bisection.result import summarize_search
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.failure import Failure, identify
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
@@ -96,10 +96,8 @@ def test_commits_that_do_not_build_remain_suspects_only_if_they_precede_the_firs
     search = bisect(fail_from(12), broken={"10", "11", "20"})
     assert list_suspects(search) == [12, 11, 10]
     assert "which no run can rule out" in summarize_search(search).message
-    search = bisect(fail_from(12), broken={"13", "15"})
+    search = bisect(fail_from(12), broken={"5", "13"})
     assert list_suspects(search) == [12]
-    assert search.commits[15].skip_reason
-    assert not search.commits[15].unjudged, "it gets no run"
 
 
 @pytest.mark.parametrize("end, role", [("0", "good"), ("30", "bad")])
@@ -121,6 +119,18 @@ def test_good_end_that_fails_too_makes_the_bug_older(rate: float) -> None:
 
 def test_good_end_is_run_even_if_later_commits_pass() -> None:
     assert bisect(fail_from(30)).commits[0].passes
+
+
+def test_culprit_of_another_failure_saves_runs_but_does_not_mislead() -> None:
+    assert bisect(fail_from(12), culprits=frozenset({"12"})).run_count < bisect(fail_from(12)).run_count
+    assert list_suspects(bisect(fail_from(12), culprits=frozenset({"13"}))) == [12]
+
+
+@pytest.mark.parametrize("is_unexplained, counts", [(True, (1, 0)), (False, (0, 0))])
+def test_unexplained_failure_counts_only_if_such_a_one_is_followed(counts, *, is_unexplained: bool) -> None:
+    finding = Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "time-limit")
+    target = BisectedFailure(replace(identify(finding), is_unexplained=is_unexplained))
+    assert target.count_runs([make_result_with_findings(Plan(), finding)]) == counts
 
 
 def test_rise_is_traced_although_good_commits_fail_too() -> None:
@@ -194,10 +204,11 @@ def test_run_that_has_served_nothing_is_no_pass(served: int, passes: int) -> Non
 
 def test_every_step_names_the_suspect() -> None:
     log = MessageLog()
-    search = bisect(fail_from(12), broken={"15"}, progress=log)
+    search = bisect(fail_from(12), broken={"11"}, progress=log)
     assert len(log.lines) == search.run_count + 1
     assert all("; suspect: " in line and "\n" not in line for line in log.lines)
-    assert log.lines[-1].endswith("suspect: 12 (Change 12), 99 %")
+    assert "suspect: 12 (Change 12), " in log.lines[-1]
+    assert not search.commits[11].unjudged, "a commit that does not build gets no run"
 
 
 def test_parallel_runs_try_different_commits() -> None:

@@ -267,6 +267,13 @@ def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, 
     assert runs + len(project.bisected) <= 30
 
 
+@pytest.mark.parametrize("experiment_seconds, runs", [(0, 6), (60, 5), (600, 4)])
+def test_bisection_leaves_time_for_experiments(project, monkeypatch, experiment_seconds, runs):
+    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: experiment_seconds)
+    project.play(0)
+    assert project.play(12, 4, time="12m")[0].runs == runs
+
+
 def make_comparison(low, high, limit="p50=10%", figure="p50", combination="", commit=""):
     ratios = {figure: Estimate((low + high) / 2, low, high)}
     identity = BuildIdentity(commit=commit)

@@ -58,6 +58,7 @@ def test_clear_step_takes_few_pairs(bisect, first):
     assert "is the first to exceed the limit p50=10%" in summarize_search(search, limit=search.limit).message
 
 
+@pytest.mark.thorough
 def test_noise_and_disturbed_pairs_seldom_mislead(bisect):
     correct = 0
     for seed in seeds(40):
@@ -72,8 +73,9 @@ def test_noise_and_disturbed_pairs_seldom_mislead(bisect):
     assert correct >= scaled_count(38)
 
 
-def test_earlier_slowdown_within_the_limit_is_not_blamed(bisect):
-    assert list_suspects(bisect(lambda index: {"p50": 1.0 if index < 5 else 1.04 if index < 20 else 1.4})) == [20]
+@pytest.mark.parametrize("factor, first", [(1.07, 20), (1.15, 5)])
+def test_earlier_slowdown_is_blamed_only_if_it_exceeds_the_limit(bisect, factor, first):
+    assert list_suspects(bisect(lambda index: {"p50": 1.0 if index < 5 else factor if index < 20 else 1.4})) == [first]
 
 
 def test_commit_at_the_limit_stays_a_suspect(bisect):
@@ -82,7 +84,10 @@ def test_commit_at_the_limit_stays_a_suspect(bisect):
     assert search.commits[11].skip_reason.startswith("too close to the limit")
 
 
-@pytest.mark.parametrize("factor, reason", [(1.0, "within the limit"), (0.5, "within the limit"), (1.1, "too close")])
+@pytest.mark.parametrize(
+    "factor, reason",
+    [(1.0, "within the limit"), (0.5, "within the limit"), (1.06, "within the limit"), (1.1, "too close")],
+)
 def test_bad_end_that_keeps_the_limit_blames_no_commit(bisect, factor, reason):
     conclusion = bisect(slow_from(12, factor)).conclude()
     assert conclusion.state == BisectionState.IMPOSSIBLE
