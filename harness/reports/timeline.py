@@ -53,6 +53,8 @@ class OperationColumns(msgspec.Struct):
     index: list[int] = []
     process: list[int | str] = []
     worker: list[int] = []
+    # The node that responded or was asked last, as an index into `TimelineData.nodes`.
+    node: list[int] = []
     # Each item is an index into `COMPLETION_TYPES`.
     type: list[int] = []
     # Each item is an index into `TimelineData.keys`, so that a repeated key is stored only once.
@@ -159,7 +161,7 @@ def build_timeline_data(
         operations, window = select_operations_near_time(
             story.end_ns if story else 0, candidates, [], [], max_operations
         )
-    columns, keys, tooltips = _build_operation_columns(operations, core_indices)
+    columns, keys, tooltips = _build_operation_columns(operations, core_indices, run.nodes)
     omitted_of_key = len(_filter_by_key(candidates, violated_key)) - len(_filter_by_key(operations, violated_key))
     return TimelineData(
         end=run.end_ns // MICROSECOND,
@@ -245,7 +247,7 @@ def _index_or_minus_one(items: Sequence[object], item: object) -> int:
 
 
 def _build_operation_columns(
-    operations: list[RecordedOperation], core_indices: set[int]
+    operations: list[RecordedOperation], core_indices: set[int], nodes: Sequence[str]
 ) -> tuple[OperationColumns, list[str], list[str]]:
     """Converts operations into one list per field, which keeps the page small.
 
@@ -268,6 +270,7 @@ def _build_operation_columns(
         columns.index.append(invocation.i)
         columns.process.append(invocation.process)
         columns.worker.append(invocation.worker)
+        columns.node.append(_index_or_minus_one(nodes, operation.completion and operation.completion.node))
         columns.type.append(COMPLETION_TYPES.index(_known_completion_type(operation)))
         columns.key.append(key_indexes.setdefault(format_value_without_quotes(invocation.key), len(key_indexes)))
         columns.label.append(label)

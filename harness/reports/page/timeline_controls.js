@@ -3,22 +3,26 @@
 "use strict";
 ((page) => {
   const {
-    COMPLETION_TYPES, createTimelineView, drawTimeline, formatTermSuffix, highestTermAt, layOutRows,
-    onColourSchemeChange, operationEnd, operationToXRange, operationsInView, passesKeyFilter, readCssTheme,
+    COMPLETION_TYPES, clientOf, createTimelineView, drawTimeline, formatTermSuffix, highestTermAt, layOutRows,
+    onColourSchemeChange, operationEnd, operationToXRange, operationsInView, passesFilters, readCssTheme,
     scheduleRedraw, violationTime, xToTime,
   } = page;
   const URL_PREFIX = "#time&";
   const URL_UPDATE_DELAY_MS = 150;
   const MIN_VISIBLE_MICROSECONDS = 200;
   const MAX_POINTER_DISTANCE_PX = 5;
+  const NO_FILTERS = { node: "", client: "" };
 
-  /* The URL fragment stores the visible range, the key and the selection, so that users can share a link to them. */
+  /* The URL fragment stores the visible range, the filters and the selection, so that users can share a link. */
   function scheduleUrlUpdate(view) {
     clearTimeout(view.urlTimer);
     view.urlTimer = setTimeout(() => {
       const key = view.keyFilter < 0 ? "" : view.data.keys[view.keyFilter];
       const params = new URLSearchParams({ from: Math.round(view.from), to: Math.round(view.to) });
       if (key !== undefined) params.set("key", key);
+      for (const [name, value] of Object.entries(view.filters)) {
+        if (value) params.set(name, name === "node" ? view.data.nodes[value] : value);
+      }
       if (view.selectedOp >= 0) params.set("event", view.operations.index[view.selectedOp]);
       history.replaceState(null, "", `${URL_PREFIX}${params}`);
     }, URL_UPDATE_DELAY_MS);
@@ -31,6 +35,9 @@
     const key = params.get("key");
     if (key === "" || view.data.keys.includes(key)) setKeyFilter(view, view.data.keys.indexOf(key));
     selectOperation(view, view.operations.index.indexOf(eventIndex));
+    const node = view.data.nodes.indexOf(params.get("node"));
+    const client = listClients(view).find((name) => name === params.get("client")) ?? "";
+    setFilters(view, { node: node < 0 ? "" : String(node), client });
     if (from < to) showTimeRange(view, from, to);
     document.getElementById("time")?.scrollIntoView();
   }
@@ -67,7 +74,8 @@
 
   function selectOperation(view, op) {
     if (op === undefined || op < 0) return;
-    if (!passesKeyFilter(view, op)) setKeyFilter(view, view.operations.key[op]);
+    if (!passesFilters(view, op)) setFilters(view, NO_FILTERS);
+    if (!passesFilters(view, op)) setKeyFilter(view, view.operations.key[op]);
     view.selectedOp = op;
     const start = view.operations.start[op];
     const end = Math.min(operationEnd(view, op), start + 4 * (view.to - view.from));
@@ -89,6 +97,21 @@
     scheduleRedraw(view);
   }
 
+  function setFilters(view, filters) {
+    for (const [name, value] of Object.entries(filters)) {
+      view.filters[name] = value;
+      const dropdown = view.root.querySelector(`select[data-do=${name}]`);
+      if (dropdown) dropdown.value = value;
+    }
+    const showsOnlyNodes = view.keyFilter === view.data.keys.length;
+    setKeyFilter(view, showsOnlyNodes && Object.values(filters).some(Boolean) ? -1 : view.keyFilter);
+  }
+
+  function listClients(view) {
+    const names = new Set(view.operations.worker.map((_, op) => clientOf(view, op)));
+    return [...names].sort((a, b) => a.localeCompare(b, undefined, { numeric: true }));
+  }
+
   /* Cycles through the operations of the counterexample. If the run has no counterexample, this steps through all
      shown operations, starting at the time when an invariant broke. `direction` is 1 or -1. */
   function selectAdjacentOperation(view, direction) {
@@ -104,13 +127,14 @@
       const origin = brokenInvariant ? brokenInvariant.at : view.to;
       op = view.operations.start.findLastIndex((start) => start <= origin);
     }
-    while (op >= 0 && op < view.operationCount && !passesKeyFilter(view, op)) op += direction;
+    while (op >= 0 && op < view.operationCount && !passesFilters(view, op)) op += direction;
     if (op < view.operationCount) selectOperation(view, op);
   }
 
   function jumpToViolation(view) {
     const { brokenInvariant, impossibleOp, initialView: [from, to] } = view.data;
     if (impossibleOp >= 0) {
+      setFilters(view, NO_FILTERS);
       setKeyFilter(view, view.data.violationKey);
       showTimeRange(view, from, to);
       selectOperation(view, impossibleOp);
@@ -168,9 +192,10 @@
   function describeOperation(view, op) {
     const { operations, data } = view;
     const completion = COMPLETION_LABELS[COMPLETION_TYPES[operations.type[op]]];
+    const client = operations.worker[op] >= 0 ? `${clientOf(view, op)} as ` : "";
     const lines = [
       `${operations.label[op]}   (key ${data.keys[operations.key[op]]})`,
-      `process ${operations.process[op]}, event ${operations.index[op]}: ${completion}`,
+      `${client}process ${operations.process[op]}, event ${operations.index[op]}: ${completion}`,
       formatOperationTimes(operations.start[op], operations.duration[op]),
       data.tooltips[operations.tooltip[op]],
     ];
@@ -358,12 +383,25 @@
     dropdown.addEventListener("change", () => setKeyFilter(view, Number(dropdown.value)));
   }
 
+  /* `choices` are pairs of a label and a value. */
+  function setUpFilterDropdown(view, name, choices) {
+    const dropdown = view.root.querySelector(`select[data-do=${name}]`);
+    if (!dropdown) return;
+    dropdown.parentElement.hidden = choices.length < 2;
+    dropdown.append(...[["all", ""], ...choices].map(([label, value]) => new Option(label, value)));
+    dropdown.addEventListener("change", () => setFilters(view, { [name]: dropdown.value }));
+  }
+
   function setUpToolbar(view) {
     for (const button of view.root.querySelectorAll("button[data-do]")) {
       button.addEventListener("click", () => BUTTON_ACTIONS[button.dataset.do](view));
     }
     setUpViolationButton(view);
     setUpKeyDropdown(view);
+    const askedNodes = new Set(view.operations.node);
+    const nodes = view.data.nodes.map((node, index) => [node, index]).filter(([, index]) => askedNodes.has(index));
+    setUpFilterDropdown(view, "node", nodes);
+    setUpFilterDropdown(view, "client", listClients(view).map((name) => [name.replace("client ", ""), name]));
   }
 
   function linkCounterexampleTableToTimeline(view) {

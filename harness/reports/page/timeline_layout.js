@@ -47,6 +47,8 @@ window.Splitbrain = {};
       to: data.initialView[1],
       // An index into `data.keys`, or -1 for all keys, or the number of keys for none: a node's failure has no key.
       keyFilter: data.brokenInvariant ? data.keys.length : data.violationKey,
+      // An index into `data.nodes`, and the name of a client. Both are text, and "" stands for all.
+      filters: { node: "", client: "" },
       selectedOp: data.impossibleOp,
       rows: [],
       lanes: [],
@@ -64,8 +66,18 @@ window.Splitbrain = {};
     return duration < 0 ? view.runEnd : view.operations.start[op] + duration;
   }
 
-  function passesKeyFilter(view, op) {
-    return view.keyFilter < 0 || view.operations.key[op] === view.keyFilter || view.core.has(op);
+  /* A client goes on as a new process after an unknown outcome. An imported history has only processes. */
+  function clientOf(view, op) {
+    const { worker, process } = view.operations;
+    return worker[op] >= 0 ? `client ${worker[op]}` : `process ${process[op]}`;
+  }
+
+  function passesFilters(view, op) {
+    const { operations, keyFilter, filters: { node, client } } = view;
+    if (view.core.has(op)) return true;
+    return (keyFilter < 0 || operations.key[op] === keyFilter)
+      && (!node || operations.node[op] === Number(node))
+      && (!client || clientOf(view, op) === client);
   }
 
   /* Puts each fault into the first row that is free at its start, and returns the number of rows. With few fault rows,
@@ -125,10 +137,10 @@ window.Splitbrain = {};
     view.height = y + 6;
   }
 
-  /* Each process of the counterexample gets its own lane. The other operations get one lane per worker if all keys are
-     shown, and are packed into as few lanes as possible if only one key is shown. */
+  /* Each client of the counterexample gets its own lane. So do the others if all keys or one client are shown.
+     Otherwise their operations are packed into as few lanes as possible. */
   function assignOperationLanes(view) {
-    const { process, worker } = view.operations;
+    const { worker } = view.operations;
     const showsAllKeys = view.keyFilter < 0;
     const lanes = [];
     const laneByLabel = new Map();
@@ -143,18 +155,14 @@ window.Splitbrain = {};
     }
 
     view.laneByOp.fill(-1);
-    for (const op of coreOpsWithOwnLanes(view)) view.laneByOp[op] = findOrAddLane(`process ${process[op]}`, true);
-    if (showsAllKeys) {
-      // An imported history has no worker numbers, so its operations have worker -1.
-      const workers = [...new Set(worker)].filter((number) => number >= 0).sort((a, b) => a - b);
-      for (const number of workers) findOrAddLane(`client ${number}`, false);
+    for (const op of coreOpsWithOwnLanes(view)) view.laneByOp[op] = findOrAddLane(clientOf(view, op), true);
+    const shown = [...worker.keys()].filter((op) => passesFilters(view, op));
+    const hasOwnLane = (op) => (showsAllKeys && worker[op] >= 0) || clientOf(view, op) === view.filters.client;
+    for (const op of shown.filter(hasOwnLane).sort((a, b) => worker[a] - worker[b])) {
+      view.laneByOp[op] = findOrAddLane(clientOf(view, op), false);
     }
-    for (let op = 0; op < view.operationCount; op += 1) {
-      if (!passesKeyFilter(view, op)) continue;
-      if (view.laneByOp[op] < 0) {
-        if (showsAllKeys && worker[op] >= 0) view.laneByOp[op] = laneByLabel.get(`client ${worker[op]}`);
-        else view.laneByOp[op] = packIntoSharedLane(view, op, sharedLanes, lanes);
-      }
+    for (const op of shown) {
+      if (view.laneByOp[op] < 0) view.laneByOp[op] = packIntoSharedLane(view, op, sharedLanes, lanes);
       lanes[view.laneByOp[op]].operations.push(op);
     }
     view.lanes = lanes;
@@ -183,7 +191,7 @@ window.Splitbrain = {};
 
   Object.assign(page, {
     OVERVIEW_HEIGHT, ROW_HEIGHT, RULER_HEIGHT, SECTION_GAP,
-    createTimelineView, layOutRows, leadersOfRole, onColourSchemeChange, operationEnd, passesKeyFilter, readCssTheme,
-    roleOf,
+    clientOf, createTimelineView, layOutRows, leadersOfRole, onColourSchemeChange, operationEnd, passesFilters,
+    readCssTheme, roleOf,
   });
 })(window.Splitbrain);

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -126,6 +127,28 @@ def test_url_fragment_restores_the_timeline_view(browser: Browser, results: Path
 def test_invalid_url_fragment_causes_no_error(browser: Browser, results: Path, fragment: str) -> None:
     page = find_run_folder(results, "bug") / "report.html"
     assert BrowserPage(browser, page, fragment=fragment).console_messages == []
+
+
+def test_timeline_filters_by_node_and_client(browser: Browser, results: Path) -> None:
+    page = find_run_folder(results, "current") / "report.html"
+    opened = BrowserPage(browser, page)
+
+    def list_details():
+        """Steps back through the last operations that are shown."""
+        for _ in range(6):
+            opened.page.locator("canvas.lanes").press("p")
+            yield opened.page.inner_text(".selection-details")
+
+    assert len({re.search(r"client \d+", each)[0] for each in list_details()}) > 1
+    opened.page.select_option("select[data-do=node]", label="n2")
+    assert all(re.search(r"(from|to:) n2", each) for each in list_details())
+    opened.page.select_option("select[data-do=node]", "")
+    opened.page.select_option("select[data-do=client]", "client 1")
+    assert all("client 1 as process" in each for each in list_details())
+    opened.page.wait_for_function("location.hash.includes('client=')")
+    reopened = BrowserPage(browser, page, fragment=opened.page.evaluate("location.hash"))
+    assert reopened.page.input_value("select[data-do=client]") == "client 1"
+    assert opened.console_messages == []
 
 
 def test_url_fragment_restores_the_filters_of_the_run_list(browser: Browser, results: Path) -> None:
