@@ -559,6 +559,8 @@ def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) 
         system.settings = {**system.settings, "node_count": len(Topology(capabilities.roles).node_ids)}
     sources = _list_source_files(Path(selected_adapter.file))
     if program := find_client_program(system):
+        if program.from_source and not system.repository:
+            raise ClientProgramError("the client program has `from_source`, so the adapter must name its `repository`")
         build_client_program(program)
         sources += program.list_files()
     return LoadResult(capabilities, dict(system.settings), version_command, sources)

@@ -5,6 +5,7 @@ This module runs in the adapter's environment, so it uses only the standard libr
 
 from __future__ import annotations
 
+import copy
 import inspect
 import os
 from collections.abc import Callable, Sequence
@@ -26,6 +27,7 @@ class ClientProgram:
         make: Sequence[object] = (),
         folder: str | Path = ".",
         arguments: Callable[[Any, Node, Any], Sequence[object]] | None = None,
+        from_source: bool = False,
     ) -> None:
         """Declares the program.
 
@@ -35,6 +37,8 @@ class ClientProgram:
             make: the command that builds the program before each run.
             folder: the working directory of both commands, relative to the adapter's file.
             arguments: a function `(adapter, node, nodes)` that returns extra command line arguments.
+            from_source: True if the program is part of the store's `repository`, and should be of the revision under
+                test. `folder` is then relative to that repository.
         """
         if not _is_list(command) or not command:
             raise TypeError(f'the command of ClientProgram is {command!r}; it must be a list of words: ["./client"]')
@@ -57,8 +61,11 @@ class ClientProgram:
         self.make = [str(word) for word in make]
         self.folder = Path(folder)
         self.arguments = arguments
+        self.from_source = from_source
 
     def __set_name__(self, adapter_class: type, _name: str) -> None:
+        if self.from_source:
+            return
         # Resolve the program's folder relative to the file that declares the program. A subclass of the adapter in
         # another folder then still finds the program.
         self.folder = Path(inspect.getfile(adapter_class)).parent / self.folder
@@ -92,4 +99,9 @@ def find_client_program(system: System) -> ClientProgram | None:
     An adapter may have an unrelated attribute of that name.
     """
     program = getattr(type(system), "client", None)
-    return program if isinstance(program, ClientProgram) else None
+    if not isinstance(program, ClientProgram):
+        return None
+    if program.from_source:
+        program = copy.copy(program)
+        program.folder = system.source / program.folder
+    return program
