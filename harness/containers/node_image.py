@@ -24,6 +24,7 @@ from splitbrain.harness.bootstrap import extract_error_line, find_package_instal
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
 from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, create_client, format_engine_error
+from splitbrain.harness.containers.image_cache import record_image_use
 from splitbrain.harness.containers.images import (
     LABEL_PACKAGES,
     MACHINES_BY_DOCKER_ARCHITECTURE,
@@ -62,8 +63,15 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
         lock_path = PROJECT_ROOT / LOCK_FILE
     requirements = extract_pip_requirements_for_node_image(lock_path.read_text(encoding="utf-8"))
     tag = f"{NODE_REPOSITORY}:{hash_image_build_inputs(source_root, requirements)}"
-    if has_image(engine, tag):
-        return tag
+    if not has_image(engine, tag):
+        _build_node_image(engine, tag, source_root, requirements, report_progress)
+    record_image_use(engine, tag)
+    return tag
+
+
+def _build_node_image(
+    engine: Engine, tag: str, source_root: Path, requirements: str, report_progress: ProgressReporter
+) -> None:
     report_progress(f"building the image {tag}")
     base_tag = _ensure_base_image(engine, report_progress)
     with tempfile.TemporaryDirectory(prefix="splitbrain-image-") as work_folder:
@@ -72,7 +80,6 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
         _download_libraries(requirements, python_version, get_docker_cpu_architecture(engine), libraries_folder)
         context = _create_build_context(source_root, requirements, libraries_folder)
         build_image(engine, tag, fileobj=context, custom_context=True, buildargs={"BASE": base_tag})
-    return tag
 
 
 def extract_pip_requirements_for_node_image(lock_text: str) -> str:

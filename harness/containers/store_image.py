@@ -19,6 +19,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import Engine
+from splitbrain.harness.containers.image_cache import record_image_use
 from splitbrain.harness.containers.images import (
     Image,
     ProgressReporter,
@@ -86,6 +87,7 @@ def _build_dockerfile_image(dockerfile: Path, report_progress: ProgressReporter,
         if "requires BuildKit" not in str(error):
             raise
         build_image_with_buildkit(tag, dockerfile)
+    record_image_use(engine, tag)
     return Image(resolve_image_id(engine, tag), f"of {dockerfile}")
 
 

@@ -14,6 +14,7 @@ This module neither starts nodes nor builds images. The cluster classes do that.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import shutil
@@ -32,7 +33,7 @@ from splitbrain.harness.adapters.preparation.image import (
     parse_image_build_option,
     run_in_store_image,
 )
-from splitbrain.harness.cache_directory import cache_folder
+from splitbrain.harness.cache_directory import cache_folder, select_unused
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import rename_folder_unless_exists
@@ -237,6 +238,10 @@ def _resolve_git_build(build_name: str, revision: str) -> NodeBuild:
     source = cache_folder() / "builds" / "-".join(tree_id[:20] for tree_id in tree_ids)
     if not source.is_dir():
         _unpack_commit(commit, folders, source)
+        for unused in select_unused(source.parent.iterdir()):
+            shutil.rmtree(unused, ignore_errors=True)
+    with contextlib.suppress(OSError):  # The cache may be read-only.
+        os.utime(source)
     metadata = {"revision": commit, "dirty": False, "digest": hash_source_files(source)}
     build = _build_from_source_folder(build_name, source, (), metadata)
     event_options = _negotiate_event_options(build_name, _query_node_program(build, "--formats"))

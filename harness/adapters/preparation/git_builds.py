@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.cache_directory import cache_folder
+from splitbrain.harness.cache_directory import cache_folder, select_unused
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import is_traversable_by_all_users, lock_folder
@@ -26,8 +26,6 @@ from splitbrain.harness.util.files import is_traversable_by_all_users, lock_fold
 GIT_HOOK_VARIABLES = frozenset({"GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR"})
 WHOLE_FOLDER = (".",)
 ROOT_CACHE_FOLDER = Path("/var/cache")
-MAX_CACHED_REVISIONS = 10
-MIN_CACHE_AGE_SECONDS = 86_400
 BUILD_ERROR_LINES = 12
 MAX_LISTED_CHANGES = 50
 # Splitbrain may save its runs in this folder of the store's repository. Those files are not counted as source code.
@@ -150,6 +148,7 @@ def build_store_from_source(
     cache_key = "\n".join([*build_command, str(repository.folder)])
     cache = _build_cache_root() / "revisions" / hashlib.sha256(cache_key.encode()).hexdigest()[:16]
     cache.mkdir(parents=True, exist_ok=True)
+    os.utime(cache)
     if kind != "git":
         with lock_folder(cache, wait=True):
             _run_build_command(repository.folder, build_command, "the store", print_message)
@@ -244,16 +243,13 @@ def _run_build_command(folder: Path, make: Sequence[str], target: str, print_mes
 
 
 def _evict_old_revisions(cache: Path) -> None:
-    """Removes the least recently used builds from the cache.
-
-    Builds that were used within the last day are kept, because running tests may still need them.
-    """
-    markers = _list_markers_oldest_first(cache)
-    cutoff = markers[-1].stat().st_mtime - MIN_CACHE_AGE_SECONDS
-    for marker in markers[:-MAX_CACHED_REVISIONS]:
-        if marker.stat().st_mtime < cutoff:
-            marker.unlink()
-            shutil.rmtree(marker.with_suffix(""), ignore_errors=True)
+    """Also removes the clones that could not be built, and the caches of other repositories and build commands."""
+    for marker in select_unused(cache.glob(f"*{BUILT_MARKER_SUFFIX}")):
+        marker.unlink()
+        shutil.rmtree(marker.with_suffix(""), ignore_errors=True)
+    unbuilt = (each for each in cache.iterdir() if each.is_dir() and not each.with_suffix(BUILT_MARKER_SUFFIX).exists())
+    for folder in [*select_unused(unbuilt, keep=0), *select_unused(cache.parent.iterdir())]:
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 def _hash_working_tree(repository: Repository) -> str:

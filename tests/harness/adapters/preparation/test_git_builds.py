@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.adapters.preparation import git_builds
-from splitbrain.harness.adapters.preparation.git_builds import MAX_CACHED_REVISIONS, Repository, build_store_from_source
+from splitbrain.harness.adapters.preparation.git_builds import Repository, build_store_from_source
+from splitbrain.harness.cache_directory import MAX_CACHED_BUILDS
 from splitbrain.harness.util.errors import UsageError
 
 MAKE = ["sh", "-c", "echo made >> times; cat name > program"]
@@ -104,7 +105,7 @@ def test_a_failed_build_raises_a_usage_error_with_the_reason(store: Repository) 
 
 def test_old_unused_revisions_are_evicted(store: Repository) -> None:
     built = []
-    for number in range(MAX_CACHED_REVISIONS + 2):
+    for number in range(MAX_CACHED_BUILDS + 2):
         commit_change(store.folder, f"number {number}")
         built.append(build_store_from_source(store, "git:HEAD", MAKE, ignore_message).folder.parent)
         if number != 1:
@@ -112,6 +113,19 @@ def test_old_unused_revisions_are_evicted(store: Repository) -> None:
     commit_change(store.folder, "one more")
     build_store_from_source(store, "git:HEAD", MAKE, ignore_message)
     assert [folder.exists() for folder in built[:3]] == [False, True, False], "the second one was used today"
+
+
+@pytest.mark.parametrize("is_old", [True, False])
+def test_failed_builds_and_caches_of_other_repositories_are_evicted(store, is_old):
+    cache = build_store_from_source(store, "git:HEAD", MAKE, ignore_message).folder.parents[1]
+    leftovers = [cache / "failed", *(cache.with_name(f"other-{number}") for number in range(MAX_CACHED_BUILDS))]
+    for number, folder in enumerate(leftovers):
+        folder.mkdir()
+        if is_old:
+            os.utime(folder, (number, number))
+    commit_change(store.folder, "one more")
+    build_store_from_source(store, "git:HEAD", MAKE, ignore_message)
+    assert [folder.exists() for folder in leftovers[:3]] == [not is_old, not is_old, True]
 
 
 def test_revisions_of_a_shallow_clone_can_be_built(store: Repository, tmp_path: Path) -> None:
