@@ -34,6 +34,8 @@ def list_named_kinds(plan: Plan) -> list[str]:
     for fault_type in dict.fromkeys(map(parse_fault_type_from_name, plan.faults)):
         policy = build_scheduling_rules_for_fault_type(fault_type, plan.faults, plan.topology)
         kinds += [f"{fault_type}:{variant}" for variant in (*policy.variants, *policy.long_run_variants)]
+    if not plan.has_leader:  # These hit a random node, as other kinds do.
+        kinds = [kind for kind in kinds if "leader" not in kind]
     return list(dict.fromkeys(_choose_name(plan, kind) for kind in kinds if fault_fits_cluster(kind, plan.nodes)))
 
 

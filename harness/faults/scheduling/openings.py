@@ -28,10 +28,10 @@ def vary_first_round(
     requested = [variant for variant in policy.opening_variants if variant in policy.opt_in_variants]
     opening = [variant for variant in policy.opening_variants if variant not in requested]
     slots -= len(requested)
-    if slots < 2 or not opening:
-        return list(planned)
     rng = Random(f"{seed}/nemesis/{fault_type}/opening")  # noqa: S311 - not used for security
     variants = [each for each in dict.fromkeys((*policy.variants, *policy.long_run_variants)) if each not in requested]
+    if policy.leader_variant in variants and policy.leader_variant not in opening:
+        opening.append(policy.leader_variant)
     # Two slots leave no room for the rest of the opening, so that takes turns with the others.
     others = [each for each in variants if each not in (opening if slots > 2 else [policy.leader_variant])]
     other_count = min(len(others), max(1, slots - len(opening)))

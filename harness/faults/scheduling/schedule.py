@@ -71,7 +71,7 @@ MAX_KILL_WAIT_SHARE = 0.25
 MIN_PARTITIONS_TO_SPARE_ONE = 3
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# A very short run has no room to vary its opening, so its seed picks the last fault of each type.
+# Where the opening is not varied, the seed of a very short run picks the last fault of each type.
 #
 # A run counts as short if its time for faults is below one of these limits. The first limit applies to fault types that
 # occur several times in the run, and the second to types that occur only once.
@@ -250,19 +250,20 @@ def _generate_timeline(
         at_ns = min(at_ns, _start_time_ns(partitions[1]))  # The kill of the followers must not miss it.
     spared = _select_spared_partition(settings, fault_type, partitions)
     partitions = [partition for partition in partitions if partition not in spared]
+    slots = (settings.end_ns - at_ns + round(timing.gap_seconds[0] * SECOND)) // mean_cycle_ns  # The last has no gap.
+    is_varied = settings.version > 1 and slots >= 2 and bool(policy.opening_variants)
     upcoming_variants: list[str] = []
     number = 0
     while True:
         number += 1
         if not upcoming_variants:
             upcoming_variants = policy.draw_round(rng, is_first_round=number == 1)
-            if number == 1 and settings.version > 1:
-                slots = (settings.end_ns - at_ns) // mean_cycle_ns
+            if number == 1 and is_varied:
                 upcoming_variants = vary_first_round(settings.seed, fault_type, policy, upcoming_variants, slots)
         duration_ns = round(rng.uniform(*timing.duration_seconds) * SECOND)
         if fault_type == "kill" and settings.version > 1:
             upcoming_variants.sort(key=partial(_rank_kill, policy, partitions, at_ns, duration_ns, mean_cycle_ns))
-        is_probably_last = at_ns + duration_ns + mean_cycle_ns > settings.end_ns
+        is_probably_last = not is_varied and at_ns + duration_ns + mean_cycle_ns > settings.end_ns
         if is_probably_last and (variant := _last_variant_of_short_run(settings, policy, number, upcoming_variants[0])):
             upcoming_variants = [variant]
         cooldown_end_ns = 0

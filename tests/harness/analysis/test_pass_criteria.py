@@ -41,7 +41,9 @@ NO_CRASHES = CrashCheck([], [], [], has_ended_run=False)
 
 def make_passing_log() -> RunLog:
     """Returns the log of a run that meets all pass criteria."""
-    schedule = generate_schedule(1, ("partition", "kill"), Plan(nodes=len(NODES)).topology, 3 * SECOND, 27 * SECOND)
+    schedule = generate_schedule(
+        1, ("partition", "kill"), Plan(nodes=len(NODES)).topology, 3 * SECOND, 27 * SECOND, version=1
+    )
     log = RunLog(
         plan=PLAN,
         schedule=schedule,
