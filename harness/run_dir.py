@@ -31,6 +31,7 @@ MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB
 MAX_NODE_FILES_BYTES = 50 * MIB  # The limit on the total size of the nodes' logs and data files that a run keeps.
 MAX_LOG_BYTES = 4 * MIB
+CAMPAIGN_SUMMARY_FILE = "findings.json"  # A campaign writes it beside its runs when it ends.
 LEFT_OUT_FILE = "left-out.txt"  # This file in a run's nodes/ folder lists the files that were pruned to save space.
 NODE_EVENTS_FILE = "events.jsonl"  # A node's event file is never pruned, because reports are generated from it.
 FAILURE_WINDOW_SECONDS = 5

@@ -35,13 +35,14 @@ from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.text.findings import describe_failure_signature
+from splitbrain.harness.run_dir import CAMPAIGN_SUMMARY_FILE
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count, join_with_and
 
 METADATA_FILE = "campaign.json"
 JOURNAL_FILE = "runs.jsonl"
-SUMMARY_FILE = "findings.json"
+SUMMARY_FILE = CAMPAIGN_SUMMARY_FILE
 COMPARISONS_FOLDER = "compared"
 MAX_TITLE_LENGTH = 200
 MAX_LAST_WORDS = 8

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 from pathlib import Path
 from typing import Annotated
 
@@ -64,6 +66,8 @@ def regenerate_run_report(
     if outcome == Outcome.VIOLATION:
         write_counterexample(folder)
     page = write_report(folder)
+    with contextlib.suppress(OSError):
+        os.utime(folder.parent)  # The index looks into a night that has ended only if its folder has changed.
     if folder.parent.parent == Path(out).resolve():
         write_run_index_page(folder.parent.parent)
     if json:

@@ -28,6 +28,7 @@ from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS, format_root_cause
+from splitbrain.harness.run_dir import CAMPAIGN_SUMMARY_FILE
 from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
     JSON_READ_ERRORS,
@@ -63,7 +64,7 @@ Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 T = TypeVar("T")
 
 
-class RunIndexRow(msgspec.Struct, frozen=True):
+class RunIndexRow(msgspec.Struct, frozen=True, gc=False):
     """One run in the index. The field names are the columns of runs.parquet and the keys of /runs.json."""
 
     outcome: str
@@ -104,7 +105,7 @@ class FilterDropdown(NamedTuple):
     options: list[str]
 
 
-class _CachedRow(msgspec.Struct, frozen=True, array_like=True):
+class _CachedRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A cached row of the run list. It is valid while the mtimes of run.json and of the run's folder stay the same.
 
     The folder's mtime is needed to notice a new report. The report is written after run.json, and the row links to it.
@@ -113,6 +114,13 @@ class _CachedRow(msgspec.Struct, frozen=True, array_like=True):
     metadata_mtime_ns: int
     folder_mtime_ns: int
     row: RunIndexRow | None
+
+
+class _CachedGroup(msgspec.Struct, frozen=True, array_like=True):
+    """The rows of the runs in one folder. Those of a night that has ended are valid while its mtime stays the same."""
+
+    ended_mtime_ns: int | None
+    rows: dict[str, _CachedRow]
 
 
 class RunIndex:
@@ -124,19 +132,26 @@ class RunIndex:
 
     def list_runs(self) -> list[RunIndexRow]:
         """Scans the results folder, and returns a summary of each run. Failed runs come first, then the newest."""
-        fresh_cache = {}
-        for group_folder in _list_real_subfolders(str(self.results)):
-            for run_folder in _list_real_subfolders(group_folder):
-                if cached_row := self._refresh_cached_row(run_folder):
-                    fresh_cache[run_folder] = cached_row
+        fresh_cache = {folder: self._refresh_group(folder) for folder in _list_real_subfolders(str(self.results))}
         if fresh_cache != self._cache:
             _write_index_cache(self.results / CACHE_FILE, fresh_cache)
         self._cache = fresh_cache
-        rows = [cached_row.row for cached_row in fresh_cache.values() if cached_row.row]
+        rows = [cached.row for group in fresh_cache.values() for cached in group.rows.values() if cached.row]
         rows.sort(key=lambda row: row.name, reverse=True)
         return sorted(rows, key=lambda row: OUTCOME_ORDER.index(row.outcome))
 
-    def _refresh_cached_row(self, run_folder: str) -> _CachedRow | None:
+    def _refresh_group(self, folder: str) -> _CachedGroup:
+        cached = self._cache.get(folder, _CachedGroup(None, {}))
+        ended_mtime_ns = None
+        with contextlib.suppress(OSError):
+            if Path(folder, CAMPAIGN_SUMMARY_FILE).exists():
+                ended_mtime_ns = Path(folder).stat().st_mtime_ns
+        if ended_mtime_ns is not None and ended_mtime_ns == cached.ended_mtime_ns:
+            return cached
+        rows = ((run, self._refresh_row(run, cached.rows.get(run))) for run in _list_real_subfolders(folder))
+        return _CachedGroup(ended_mtime_ns, {run: row for run, row in rows if row})
+
+    def _refresh_row(self, run_folder: str, cached_row: _CachedRow | None) -> _CachedRow | None:
         # This method uses strings and `os` for speed. With `Path`, listing ten thousand runs would take twice as long.
         metadata_path = f"{run_folder}/run.json"
         try:
@@ -144,7 +159,6 @@ class RunIndex:
         except OSError:
             # The run has not written its run.json yet, or it has just been deleted.
             return None
-        cached_row = self._cache.get(run_folder)
         if cached_row and (cached_row.metadata_mtime_ns, cached_row.folder_mtime_ns) == mtimes_ns:
             return cached_row
         return _CachedRow(*mtimes_ns, _read_index_row(Path(metadata_path), self.results))
@@ -167,7 +181,8 @@ def write_run_index_page(results: Path) -> Path:
 
 
 def build_runs_table(rows: list[RunIndexRow]) -> pa.Table:
-    return pa.table([list(map(attrgetter(name), rows)) for name in RUN_SCHEMA.names], schema=RUN_SCHEMA)
+    columns = [pa.array(map(attrgetter(field.name), rows), field.type, size=len(rows)) for field in RUN_SCHEMA]
+    return pa.table(columns, schema=RUN_SCHEMA)
 
 
 def sort_runs_table(table: pa.Table) -> pa.Table:
@@ -240,9 +255,9 @@ def _list_real_subfolders(folder: str) -> list[str]:
         return []
 
 
-def _read_index_cache(path: Path) -> dict[str, _CachedRow]:
+def _read_index_cache(path: Path) -> dict[str, _CachedGroup]:
     try:
-        version, cache = msgspec.msgpack.decode(path.read_bytes(), type=tuple[int, dict[str, _CachedRow]])
+        version, cache = msgspec.msgpack.decode(path.read_bytes(), type=tuple[int, dict[str, _CachedGroup]])
     except JSON_READ_ERRORS:
         return {}
     if version == CACHE_VERSION:
@@ -250,7 +265,7 @@ def _read_index_cache(path: Path) -> dict[str, _CachedRow]:
     return {}
 
 
-def _write_index_cache(path: Path, cache: dict[str, _CachedRow]) -> None:
+def _write_index_cache(path: Path, cache: dict[str, _CachedGroup]) -> None:
     """Saves the cached rows of the list of runs. Errors are ignored, because they only make the next listing slower."""
     temporary_path = temporary_path_for(path)
     with contextlib.suppress(OSError, UnicodeEncodeError):

@@ -157,6 +157,16 @@ def test_page_says_how_many_older_runs_only_the_table_has(tmp_path: Path, monkey
     assert len(pd.read_parquet(tmp_path / "runs.parquet")) == 4
 
 
+def test_night_that_has_ended_is_read_again_only_if_its_folder_has_changed(tmp_path: Path) -> None:
+    folder = add_run(tmp_path, EARLIER_RUN, "pass", campaign="night", has_report=False)
+    (folder.parent / "findings.json").touch()
+    write_run_index_page(tmp_path)
+    (folder / "report.html").touch()
+    assert extract_report_links(write_run_index_page(tmp_path).read_text()) == []
+    os.utime(folder.parent, ns=(1, 1))
+    assert len(extract_report_links(write_run_index_page(tmp_path).read_text())) == 1
+
+
 def test_html_in_a_reason_is_escaped(tmp_path: Path) -> None:
     explanation = "read <img src=x onerror=alert(1)>"
     reasons = [f"safety: register is not linearizable: {explanation}"]
