@@ -313,7 +313,7 @@ def _print_campaign_failures(
         console.print(f"[red]compared[/]  {escape(comparison)}")
     for bisection in bisections:
         if not any(bisection.signature in group.all_signatures for group in groups):
-            print_lines_with_label("bisected", f"{bisection.signature or bisection.limit}: {bisection.describe()}")
+            print_lines_with_label("bisected", f"{bisection.name}: {bisection.describe()}")
     if not groups and not summary.failed_comparisons:
         message = f"{summary.folder}: nothing failed"
         if summary.runs_without_result:

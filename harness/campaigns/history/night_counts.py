@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_builtin_store
 from splitbrain.harness.adapters.catalog import BUILTIN
@@ -14,6 +16,7 @@ from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults, RunVerdict
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.stats import Estimate
 
 
@@ -66,9 +69,9 @@ def summarize_comparisons(metadata: CampaignMetadata, comparisons: Sequence[Comp
     return [
         ComparedBuilds(
             combination=name,
-            identity=_find_only(run.build_identity for run in comparison.runs if run.build == comparison.b),
+            identity=_identify_side(comparison, cell.plan),
             baseline=cell.against,
-            baseline_identity=_find_only(run.build_identity for run in comparison.runs if run.build == comparison.a),
+            baseline_identity=_identify_side(comparison, replace(cell.plan, build=cell.against)),
             outcome=comparison.outcome,
             headline=next(iter(comparison.lines), comparison.message),
             ratios={
@@ -83,6 +86,6 @@ def summarize_comparisons(metadata: CampaignMetadata, comparisons: Sequence[Comp
     ]
 
 
-def _find_only(identities: Iterable[BuildIdentity]) -> BuildIdentity:
-    distinct = set(filter(None, identities))
+def _identify_side(comparison: Comparison, plan: Plan) -> BuildIdentity:
+    distinct = {run.build_identity for run in comparison.runs if run.build == plan.target_name and run.build_identity}
     return distinct.pop() if len(distinct) == 1 else BuildIdentity()

@@ -72,6 +72,7 @@ class NightOverview(NamedTuple):
     example: Example | None  # if the title is about a failure
     leading_comparison: ComparedChange | None  # if it is about a comparison
     continued: list[Bisection]  # of failures that only earlier nights had
+    side_findings: list[str]  # the signatures of violations that only the runs of bisections had
     builds: list[str]
     steps: list[Step]  # the first one is the next
 
@@ -108,6 +109,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
         example=example,
         leading_comparison=compared,
         continued=[bisection for bisection in bisections if bisection not in shown],
+        side_findings=_list_side_findings(bisections, groups),
         builds=_list_builds(report),
         steps=steps,
     )
@@ -153,18 +155,21 @@ def suggest_steps(night_folder: Path, group: GroupSummary, bisection: Bisection 
 def _suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
     if bisection and bisection.culprit:
         return [Step("Read the commit", f"git show {bisection.culprit.commit[:SHORT_HASH_LENGTH]}")]
-    if bisection and bisection.command and bisection.state == BisectionState.UNFINISHED:
-        return [Step("Bisect it now", bisection.command)]
+    if bisection and bisection.command:
+        return [Step("Go on bisecting", bisection.command)]
     return []
 
 
 def _pair_comparisons(report: CampaignReport, bisections: Sequence[Bisection]) -> Iterator[ComparedChange]:
     combinations = dict(zip(report.metadata.cells, name_combinations(report.metadata.cells), strict=True))
     for entry in report.comparisons:
-        names = {entry.cell.label, combinations[entry.cell]}
-        yield ComparedChange(
-            entry, next((each for each in bisections if each.limit and each.combination in names), None)
-        )
+        own = (each for each in bisections if each.limit and each.combination == combinations[entry.cell])
+        yield ComparedChange(entry, next(own, None))
+
+
+def _list_side_findings(bisections: Sequence[Bisection], groups: Sequence[GroupSummary]) -> list[str]:
+    met = {signature for bisection in bisections for signature in bisection.other_failures}
+    return sorted(met.difference(*(group.all_signatures for group in groups)))
 
 
 def _find_leading_comparison(changes: Sequence[Change], comparisons: Sequence[ComparedChange]) -> ComparedChange | None:

@@ -59,6 +59,7 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
     report = play_night(tmp_path, COMMIT_C, THREE_FAILURES)
     assert len(build_overview(report).changes) == 3
     unfinished = trace_to("exactly-once", COMMIT_B, BisectionState.UNFINISHED)
+    unfinished = replace(unfinished, other_failures=("one-vote-a-term", "dirty-read"))
     found = [trace_to(signature, COMMIT_B) for signature in ("stale-read/follower", "one-vote-a-term")]
     write_bisections(report.folder, [unfinished, *found, trace_to("lost-update", COMMIT_A)])
     write_campaign_outputs(report)
@@ -67,6 +68,7 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
     assert [len(change.groups) for change in night.changes] == [2, 1]
     assert night.steps[0].command == f"git show {COMMIT_B[:12]}"
     assert [bisection.signature for bisection in night.continued] == ["lost-update"]
+    assert night.side_findings == ["dirty-read"]
     page, summary = read_first_screen(report), (report.folder / "summary.md").read_text()
     assert "&lt;b&gt;bold" in page
     assert "<b>bold" not in (report.folder / "index.html").read_text() + (tmp_path / "results/nights.html").read_text()

@@ -8,21 +8,24 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history import nights
-from splitbrain.harness.campaigns.history.night_counts import NightBuilds
+from splitbrain.harness.campaigns.history.night_counts import NightBuilds, summarize_comparisons
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights, read_night, read_nights
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, write_campaign_metadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
 from splitbrain.runs import runs
 from tests.support.harness.fake_campaign import (
     INFRASTRUCTURE_PROBLEM,
     STALE_FOLLOWER_READ,
     FakeRunner,
     expand_to_cells,
+    make_result_with_findings,
     run_fake_campaign,
 )
 from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, convert_to_release_1_2, play_night
@@ -119,6 +122,18 @@ def test_run_without_an_identity_gets_that_of_the_others_only_if_they_agree(tmp_
     results.verdicts = {(0, BuildIdentity(version=version)): Counter() for version in versions}
     builds = NightBuilds(CampaignMetadata(2, "x", "", "", "", cells, 3, revision=COMMIT_A), results)
     assert builds.identify(0, BuildIdentity()).label == label
+
+
+def test_comparison_of_another_store_has_the_identities_of_both_builds():
+    cell = Cell(Plan(system="etcd"), 1, against="git:v1")
+    sides = {"git:v1": COMMIT_A, "current": COMMIT_B}
+    records = [
+        replace(make_result_with_findings(replace(cell.plan, build=build)), build_identity=BuildIdentity(commit))
+        for build, commit in sides.items()
+    ]
+    comparison = Comparison(Outcome.PASS, "same", *sides, [1], [], [], True, False, [], records, "compare-1", 1.0)
+    (compared,) = summarize_comparisons(CampaignMetadata(2, "x", "", "", "", (cell,), 1), [comparison])
+    assert (compared.baseline_identity.commit, compared.identity.commit) == (COMMIT_A, COMMIT_B)
 
 
 def test_name_of_a_commit_is_part_of_a_combination_only_if_it_tells_builds_apart():
