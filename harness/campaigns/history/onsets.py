@@ -57,7 +57,7 @@ class Onset(NamedTuple):
             doubt = "" if self.is_convincing else ", too few to rule it out"
             lines.append(f"not seen in {runs} {when} {self.last_without}{doubt}")
         elif not self.lucky_runs:
-            lines.append("no night before that ran the same combination, so it may be older")
+            lines.append("no night before that is known to have run the same combination, so it may be older")
         return lines
 
     def _format_night(self, began: str, builds: Iterable[BuildIdentity]) -> str:

@@ -18,6 +18,7 @@ from splitbrain.harness.util.text import format_count
 
 MAX_BUILDS = 14
 LABEL_LENGTH = 7
+MAX_PRINTED_RUNS = 9_999
 METRICS_WITHOUT_LIMIT = ("p50", "throughput")
 
 
@@ -69,7 +70,10 @@ def trace_failure_rate(
         failed, judged = sum(count_failed(runs) for _, runs in own), sum(runs.judged for _, runs in own)
         label = _shorten(identity if is_by_build else BuildIdentity(), began)
         tooltip = f"{identity.label or 'unknown build'}, from {began}: {failed:,} of {format_count(judged, 'run')}"
-        bars.append(Bar(label, _format_percent(failed / judged), wilson_interval(failed, judged), tooltip))
+        # An interval that stands alone would look like a bar, so the number of runs takes its place.
+        share = wilson_interval(failed, judged) if failed else Estimate(0.0)
+        text = _format_percent(failed / judged) if failed or judged > MAX_PRINTED_RUNS else f"0 of {judged}"
+        bars.append(Bar(label, text, share, tooltip))
     return Trend(f"Failed runs by {'build' if is_by_build else 'night'}: {combination}", bars)
 
 

@@ -68,8 +68,8 @@ def trace(*nights):
 
 def test_chart_has_a_bar_for_each_build_that_ran_the_combination():
     nights = make_night("b", 10), make_night("b", 0), make_night("x", combination="docker"), make_night("a")
-    assert trace(*nights) == [("a", "0 %"), ("b", "10 %")]
-    assert trace(*nights[:2]) == [("01-03", "0 %"), ("01-03", "20 %")]
+    assert trace(*nights) == [("a", "0 of 50"), ("b", "10 %")]
+    assert trace(*nights[:2]) == [("01-03", "0 of 50"), ("01-03", "20 %")]
     assert len(trace(make_night("b+"), make_night("b+"), make_night("a"))) == 3
 
 
