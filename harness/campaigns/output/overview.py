@@ -18,6 +18,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, CellCo
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET, Overview, build_overview
 from splitbrain.harness.reports.run_loader import read_run
@@ -91,7 +92,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
     elif changes:
         example = _choose_example(report.folder, changes[0].groups)
         group, bisection = example.group, find_bisection(example.group, bisections)
-        title = f"{STATUS_LABELS[group.status]}: {_name_failure(example)}"
+        title = _format_title(example)
         history = group.differences[-1:] if group.status == GroupStatus.RISEN else group.since
         since = bisection.describe() if bisection else next(iter(history), "")
         steps = suggest_steps(report.folder, group, bisection)
@@ -192,12 +193,15 @@ def _choose_example(night_folder: Path, groups: Sequence[GroupSummary]) -> Examp
     return min((Example(group, _read_overview(night_folder, group)) for group in groups), key=rank)
 
 
-def _name_failure(example: Example) -> str:
+def _format_title(example: Example) -> str:
     """The name of an invariant means little to a user, so its rule is quoted, if that fits into a title."""
-    rule = example.overview.rule if example.overview else None
-    if rule is None or len(rule.statement) > MAX_RULE_LENGTH:
-        return example.group.title
-    return f'a violation of the rule "{rule.statement.removesuffix(".")}"'
+    group, rule = example.group, example.overview.rule if example.overview else None
+    prefix = parse_signature(group.signature).store
+    name = group.title.replace(prefix, "", 1)
+    if rule and len(rule.statement) <= MAX_RULE_LENGTH:
+        name = f'a violation of the rule "{rule.statement.removesuffix(".")}"'
+    store = f" in {prefix.removesuffix(': ')}" if prefix else ""
+    return f"{STATUS_LABELS[group.status]}{store}: {name}"
 
 
 def _read_overview(night_folder: Path, group: GroupSummary) -> Overview | None:
