@@ -157,7 +157,7 @@ def _suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
     if bisection and bisection.culprit:
         return [Step("Read the commit", f"git show {bisection.culprit.commit[:SHORT_HASH_LENGTH]}")]
     if bisection and bisection.command:
-        return [Step("Go on bisecting", bisection.command)]
+        return [Step("Find the commit", bisection.command)]
     return []
 
 
