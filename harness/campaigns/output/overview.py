@@ -18,6 +18,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, CellCo
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET, Overview, build_overview
 from splitbrain.harness.reports.run_loader import read_run
@@ -72,6 +73,7 @@ class NightOverview(NamedTuple):
     example: Example | None  # if the title is about a failure
     leading_comparison: ComparedChange | None  # if it is about a comparison
     continued: list[Bisection]  # of failures that only earlier nights had
+    side_findings: list[str]  # the signatures of violations that only the runs of bisections had
     builds: list[str]
     steps: list[Step]  # the first one is the next
 
@@ -90,7 +92,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
     elif changes:
         example = _choose_example(report.folder, changes[0].groups)
         group, bisection = example.group, find_bisection(example.group, bisections)
-        title = f"{STATUS_LABELS[group.status]}: {_name_failure(example)}"
+        title = _format_title(example)
         history = group.differences[-1:] if group.status == GroupStatus.RISEN else group.since
         since = bisection.describe() if bisection else next(iter(history), "")
         steps = suggest_steps(report.folder, group, bisection)
@@ -108,6 +110,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
         example=example,
         leading_comparison=compared,
         continued=[bisection for bisection in bisections if bisection not in shown],
+        side_findings=_list_side_findings(bisections, groups),
         builds=_list_builds(report),
         steps=steps,
     )
@@ -153,18 +156,21 @@ def suggest_steps(night_folder: Path, group: GroupSummary, bisection: Bisection 
 def _suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
     if bisection and bisection.culprit:
         return [Step("Read the commit", f"git show {bisection.culprit.commit[:SHORT_HASH_LENGTH]}")]
-    if bisection and bisection.command and bisection.state == BisectionState.UNFINISHED:
-        return [Step("Bisect it now", bisection.command)]
+    if bisection and bisection.command:
+        return [Step("Find the commit", bisection.command)]
     return []
 
 
 def _pair_comparisons(report: CampaignReport, bisections: Sequence[Bisection]) -> Iterator[ComparedChange]:
     combinations = dict(zip(report.metadata.cells, name_combinations(report.metadata.cells), strict=True))
     for entry in report.comparisons:
-        names = {entry.cell.label, combinations[entry.cell]}
-        yield ComparedChange(
-            entry, next((each for each in bisections if each.limit and each.combination in names), None)
-        )
+        own = (each for each in bisections if each.limit and each.combination == combinations[entry.cell])
+        yield ComparedChange(entry, next(own, None))
+
+
+def _list_side_findings(bisections: Sequence[Bisection], groups: Sequence[GroupSummary]) -> list[str]:
+    met = {signature for bisection in bisections for signature in bisection.other_failures}
+    return sorted(met.difference(*(group.all_signatures for group in groups)))
 
 
 def _find_leading_comparison(changes: Sequence[Change], comparisons: Sequence[ComparedChange]) -> ComparedChange | None:
@@ -187,12 +193,15 @@ def _choose_example(night_folder: Path, groups: Sequence[GroupSummary]) -> Examp
     return min((Example(group, _read_overview(night_folder, group)) for group in groups), key=rank)
 
 
-def _name_failure(example: Example) -> str:
+def _format_title(example: Example) -> str:
     """The name of an invariant means little to a user, so its rule is quoted, if that fits into a title."""
-    rule = example.overview.rule if example.overview else None
-    if rule is None or len(rule.statement) > MAX_RULE_LENGTH:
-        return example.group.title
-    return f'a violation of the rule "{rule.statement.removesuffix(".")}"'
+    group, rule = example.group, example.overview.rule if example.overview else None
+    prefix = parse_signature(group.signature).store
+    name = group.title.replace(prefix, "", 1)
+    if rule and len(rule.statement) <= MAX_RULE_LENGTH:
+        name = f'a violation of the rule "{rule.statement.removesuffix(".")}"'
+    store = f" in {prefix.removesuffix(': ')}" if prefix else ""
+    return f"{STATUS_LABELS[group.status]}{store}: {name}"
 
 
 def _read_overview(night_folder: Path, group: GroupSummary) -> Overview | None:
