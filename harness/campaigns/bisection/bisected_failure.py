@@ -45,8 +45,14 @@ class BisectedFailure:
         return min((get_time_ns(each) for each in run.findings if self._is_among([each])), default=None)
 
     def list_other_violations(self, run: RunResult) -> list[str]:
-        others = (each for each in run.findings if each.is_store_failure and not self._is_among([each]))
-        return [identify(finding).signature for finding in others]
+        """Leaves out an undecided anomaly that may be this failure, as when a run has stopped at it."""
+        others = (identify(each) for each in run.findings if each.is_store_failure and not self._is_among([each]))
+        return [
+            other.signature
+            for other in others
+            if not get_anomaly_type(other.signature).is_undecided
+            or match_failure(self.failure, other) is Match.DIFFERENT
+        ]
 
     def adopt_related_form(self, bad_runs: Sequence[RunResult], good_runs: Sequence[RunResult]) -> bool:
         """Switches to the commonest related form that only the bad revision has. Returns whether there is one."""

@@ -202,6 +202,12 @@ def test_run_that_has_served_nothing_is_no_pass(served: int, passes: int) -> Non
     assert BisectedFailure(Failure(LOST)).count_runs([replace(make_run(), operations={"ok": served})]) == (0, passes)
 
 
+def test_undecided_form_of_the_failure_is_no_other_violation() -> None:
+    run = make_run("stale-read", "stale-or-lost", LOST)
+    assert BisectedFailure(Failure("stale-read")).list_other_violations(run) == [LOST]
+    assert "stale-or-lost" in BisectedFailure(Failure("election-safety")).list_other_violations(run)
+
+
 def test_every_step_names_the_suspect() -> None:
     log = MessageLog()
     search = bisect(fail_from(12), broken={"11"}, progress=log)
