@@ -77,6 +77,18 @@ JobsOption = Annotated[
     int | None,
     typer.Option(min=1, help="How many runs to make at the same time. By default, the first run's CPU use decides."),
 ]
+WorkersOption = Annotated[
+    str,
+    typer.Option(metavar="tcp://HOST:PORT", help="Run on other machines, through this scheduler. See `worker --help`."),
+]
+StoreOption = Annotated[
+    str,
+    typer.Option(
+        metavar="URL",
+        help="Also copy the results to a folder, or to an s3://, gs://, az:// or sftp:// address."
+        " A bucket must already exist.",
+    ),
+]
 
 
 def run_test_campaign(
@@ -87,20 +99,8 @@ def run_test_campaign(
     ] = False,
     system: SystemsOption = None,
     jobs: JobsOption = None,
-    workers: Annotated[
-        str,
-        typer.Option(
-            metavar="tcp://HOST:PORT", help="Run on other machines, through this scheduler. See `worker --help`."
-        ),
-    ] = "",
-    store: Annotated[
-        str,
-        typer.Option(
-            metavar="URL",
-            help="Also copy the results to a folder, or to an s3://, gs://, az:// or sftp:// address."
-            " A bucket must already exist.",
-        ),
-    ] = "",
+    workers: WorkersOption = "",
+    store: StoreOption = "",
     github: Annotated[
         bool, typer.Option("--github", help="For GitHub Actions: also print annotations, and write the job summary.")
     ] = False,
