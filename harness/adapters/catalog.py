@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_build, identify_builtin_store
 from splitbrain.harness.adapters.builtin.builds import open_project_repository, resolve_build
 from splitbrain.harness.adapters.builtin.raft_specific_checks import BUILTIN_HOOKS
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
@@ -208,7 +209,14 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
             description["libraries"] = self.choice.library_versions
         return description
 
-    def list_store_images(self) -> list[str]:
+    def identify_build(self, build: str, version: str) -> BuildIdentity:
+        """`build` is the value of `--build`, and `version` is that of `describe_system`."""
+        facts = self.metadata
+        if self.name == BUILTIN and not build.startswith("image:"):
+            return identify_builtin_store(facts.get("revision") or "", dirty=bool(facts.get("dirty")))
+        return identify_build(build, facts, " ".join(self._list_store_images()), mask_secrets(version))
+
+    def _list_store_images(self) -> list[str]:
         """Returns the ids of the images that hold the store. One that only mounts the host's programs does not."""
         if self.deployment:
             services = (instance.service for instance in self.deployment.instances if instance.is_node)

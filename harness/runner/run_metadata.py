@@ -5,13 +5,13 @@ from __future__ import annotations
 import platform
 from typing import Any, NotRequired, TypedDict
 
-from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_build, identify_builtin_store
+from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.builtin.builds import hash_simulator_sources
-from splitbrain.harness.adapters.catalog import BUILTIN, PreparedAdapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_run_names
+from splitbrain.harness.util.secrets.masking import mask_secrets_in_run_names
 from splitbrain.harness.util.secrets.references import hide_secrets_in_arguments, restore_declared_choices
 
 RUN_FILE_VERSION = 1
@@ -51,7 +51,7 @@ def collect_run_metadata(
         "seed": plan.seed,
         "strategy": scenario.strategy,
         "build": {"name": plan.target_name, **adapter.metadata},
-        "build_identity": _identify_tested_build(plan, adapter, mask_secrets(system["version"])),
+        "build_identity": adapter.identify_build(plan.build, system["version"]),
         "system": system,
         "cluster": plan.cluster,
         "workload": plan.workloads,
@@ -64,13 +64,6 @@ def collect_run_metadata(
     if cluster_capabilities(plan.cluster).is_deterministic:
         metadata["simulator"] = hash_simulator_sources()
     return metadata
-
-
-def _identify_tested_build(plan: Plan, adapter: PreparedAdapter, version: str) -> BuildIdentity:
-    facts = adapter.metadata
-    if plan.system == BUILTIN and not plan.build.startswith("image:"):
-        return identify_builtin_store(facts.get("revision") or "", dirty=bool(facts.get("dirty")))
-    return identify_build(plan.build, facts, " ".join(adapter.list_store_images()), version)
 
 
 def fingerprint_tested_store(metadata: RunMetadata) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from markupsafe import Markup
 
+from splitbrain.harness.campaigns.bisection.record import read_bisections
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import GroupSummary, format_failure_rate
 from splitbrain.harness.campaigns.fault_coverage import (
@@ -14,7 +15,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
-from splitbrain.harness.campaigns.output.overview import NightOverview
+from splitbrain.harness.campaigns.output.overview import NightOverview, find_bisection
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
@@ -172,12 +173,15 @@ def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[st
 def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSummary]) -> list[str]:
     """Returns a GitHub Actions workflow command for each failed comparison and each group of failures."""
     annotations = [f"::error title=comparison::{_escape_github_message(line)}" for line in report.failed_comparisons]
+    bisections = read_bisections(report.folder)
     for group in groups:
         level = "notice" if group.status == GroupStatus.KNOWN else "error"
         title = _escape_github_property(
             name_failure(f"{group.status} failure {group.id}", is_unexplained=group.is_unexplained)
         )
-        lines = [group.reason, *group.remarks, group.command, str(report.folder / "summary.md")]
+        bisection = find_bisection(group, bisections)
+        since = [bisection.describe()] if bisection else group.since
+        lines = [group.reason, *since, *group.remarks, group.command, str(report.folder / "summary.md")]
         message = _escape_github_message("\n".join(lines))
         annotations.append(f"::{level} title={title}::{message}")
     return annotations

@@ -98,8 +98,6 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
         steps = suggest_steps(report.folder, group, bisection)
     else:
         title, since, steps = _describe_night_without_change(report, groups), "", []
-    if not report.ended:
-        steps = [Step("Continue the night", shlex.join([PROGRAM, "campaign", report.metadata.file])), *steps]
     return NightOverview(
         label=label_night(report),
         title=title,

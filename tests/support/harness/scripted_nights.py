@@ -40,7 +40,7 @@ def play_night(
         update_json_file(Path(record.run, "run.json"), build={"name": plan.build, "revision": commit, "dirty": dirty})
         return replace(record, build_identity=BuildIdentity(commit=commit, dirty=dirty))
 
-    campaign = Campaign("nightly", (Matrix(seeds=f"1..{runs}", faults=(faults,)),))
+    campaign = Campaign("nightly", (Matrix(seeds=f"1..{runs}", faults=(faults,)),), bisect=False)
     return run_fake_campaign(folder / "results", run_on_commit, campaign, file_folder=folder)
 
 
