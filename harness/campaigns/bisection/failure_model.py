@@ -102,7 +102,7 @@ def _count_runs(commits: Sequence[CommitEvidence]) -> Counts:
 
 
 def _compute_log_likelihoods(counts: Counts, rates: NDArray[np.float64]) -> NDArray[np.float64]:
-    likelihoods: NDArray[np.float64] = counts @ np.log([rates, np.maximum(1 - rates, NEVER)])
+    likelihoods: NDArray[np.float64] = counts.astype(np.float64) @ np.log([rates, np.maximum(1 - rates, NEVER)])
     return likelihoods
 
 

@@ -105,7 +105,7 @@ class Search(ABC):
 
     def _rank_commits(self, probabilities: Probabilities) -> list[int]:
         """In a tie, a commit that can be tested comes first, since the failure can be seen on it. Then the latest."""
-        is_skipped = [bool(commit.skip_reason) for commit in self.commits]
+        is_skipped = np.array([bool(commit.skip_reason) for commit in self.commits])
         ranked: list[int] = np.lexsort((-np.arange(len(is_skipped)), is_skipped, -probabilities.round(6))).tolist()
         return ranked
 
