@@ -71,10 +71,11 @@ class Search(ABC):
         if tested.skip_reason:
             result = f"skipped: {tested.skip_reason.splitlines()[0]}"
         probabilities = self.compute_probabilities()
-        likeliest = self._rank_commits(probabilities)[0]
-        chance = format_probability(probabilities[likeliest])
-        suspect = self._make_suspect(likeliest, probabilities).label if likeliest else "none of these commits"
-        return f"{tested.commit[:SHORT_HASH_LENGTH]} {tested.subject}: {result}; suspect: {suspect}, {chance}"
+        likeliest = self._make_suspect(next(filter(None, self._rank_commits(probabilities))), probabilities)
+        suspect = f"{likeliest.label}, {format_probability(likeliest.probability)}"
+        if probabilities[0] > 1 / 2:
+            suspect += f"; none of these commits: {format_probability(probabilities[0])}"
+        return f"{tested.commit[:SHORT_HASH_LENGTH]} {tested.subject}: {result}; suspect: {suspect}"
 
     def _explain_skipped_end(self, index: int) -> Conclusion:
         end = self.commits[index]

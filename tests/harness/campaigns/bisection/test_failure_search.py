@@ -85,6 +85,7 @@ def test_bisection_tolerates_a_later_commit_that_changes_the_failure_rate() -> N
     assert correct >= scaled_count(9)
 
 
+@pytest.mark.slow
 def test_scripted_nights_name_no_wrong_commit_and_solve_frequent_bugs() -> None:
     trials = [simulate_history(Random(seed)) for seed in seeds(80)]
     frequent = [trial for trial in trials if trial.rate >= FREQUENT_RATE]
@@ -215,6 +216,12 @@ def test_every_step_names_the_suspect() -> None:
     assert all("; suspect: " in line and "\n" not in line for line in log.lines)
     assert "suspect: 12 (Change 12), " in log.lines[-1]
     assert not search.commits[11].unjudged, "a commit that does not build gets no run"
+
+
+def test_step_says_if_no_commit_is_likely_to_blame() -> None:
+    search = make_search(older_prior=0.3)
+    assert search.describe_step(0, "passes") == "0 Change 0: passes; suspect: 30 (Change 30), 2 %"
+    assert search.describe_step(0, search.record_runs(0, [make_run(LOST)])).endswith("none of these commits: 99 %")
 
 
 def test_parallel_runs_try_different_commits() -> None:
