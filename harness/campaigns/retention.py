@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.campaigns.bisection.record import BISECTIONS_FOLDER
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
@@ -30,6 +31,7 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
 GIGABYTE = 10**9
+RUN_PATTERNS = ("*/run.json", f"{COMPARISONS_FOLDER}/*/*/run.json", f"{BISECTIONS_FOLDER}/*/*/run.json")
 
 
 class _DeletableRun(msgspec.Struct, frozen=True):
@@ -97,7 +99,7 @@ def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
         with lock_folder(folder, wait=False) as has_lock:
             if not has_lock:
                 continue
-            for path in [*folder.glob("*/run.json"), *folder.glob(f"{COMPARISONS_FOLDER}/*/*/run.json")]:
+            for path in (path for pattern in RUN_PATTERNS for path in folder.glob(pattern)):
                 if str(path.parent) not in example_folders and (run := _inspect_run_folder(path.parent, report.known)):
                     runs.append(run)
     return runs

@@ -152,6 +152,7 @@ def run_store_test(
     seed: SeedOption = None,
     faults: FaultsOption = DEFAULT_FAULTS,
     schedule: ScheduleOption = "",
+    schedule_version: ScheduleVersionOption = DEFAULT_PLAN.schedule_version,
     strategy: StrategyOption = "",
     other_build: OtherBuildOption = "",
     seeds: SeedsOption = None,
@@ -166,18 +167,14 @@ def run_store_test(
     out: ResultsOption = DEFAULT_PLAN.out,
     name: FolderNameOption = DEFAULT_PLAN.name,
     json: JsonOption = False,
-    schedule_version: ScheduleVersionOption = DEFAULT_PLAN.schedule_version,
 ) -> None:
     if story:
         _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
     _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule, jobs)
     budget_seconds = parse_budget_seconds(budget)
-    node_counts = parse_node_counts(nodes)
     plan = Plan(
         system=system,
         cluster=cluster,
-        nodes=len(split_comma_option(at)) or node_counts.total_or(DEFAULT_PLAN.nodes),
-        role_counts=node_counts.by_role,
         at=split_comma_option(at),
         i_own=split_comma_option(i_own),
         faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
@@ -196,7 +193,7 @@ def run_store_test(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    plan = _complete_plan(plan, context, workload, schedule, skip_requests, vary_load)
+    plan = _complete_plan(plan, context, nodes, workload, schedule, skip_requests, vary_load)
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
@@ -207,9 +204,11 @@ def run_store_test(
 
 
 def _complete_plan(
-    plan: Plan, context: typer.Context, workload: str, schedule: str, skip_requests: str, vary_load: str
+    plan: Plan, context: typer.Context, nodes: str, workload: str, schedule: str, skip_requests: str, vary_load: str
 ) -> Plan:
-    """Adds the load and the schedule, which may come from the user's files, and validates the plan."""
+    """Adds the nodes, and the load and the schedule, which may come from the user's files. Validates the plan."""
+    node_counts = parse_node_counts(nodes)
+    plan = replace(plan, nodes=len(plan.at) or node_counts.total_or(plan.nodes), role_counts=node_counts.by_role)
     plan = replace(plan, skip_requests=split_comma_option(skip_requests))
     if vary_load:
         plan = replace(plan, vary_load=split_comma_option(vary_load) or (NONE,))
