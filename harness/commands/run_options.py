@@ -130,7 +130,6 @@ ScheduleVersionOption = Annotated[
     int,
     typer.Option(
         metavar="N",
-        rich_help_panel="Faults",
         help="With named faults: 1 gives each seed the faults that it had up to release 1.2.",
     ),
 ]

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
@@ -50,7 +51,7 @@ def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, progress: Recordin
             if not with_report:
                 patch.setattr(result_files, "_write_tables_and_reports", lambda *_: None)
             plan = Plan(seconds=12.0, rate=rate, concurrency=10, recovery_seconds=2.0, out=str(tmp_path))
-            return run_plan(plan, progress)
+            return run_plan(replace(plan, schedule_version=1), progress)  # The tests rely on the times of its faults.
 
     return run_on_cluster
 
