@@ -286,10 +286,10 @@ def _check_slumps(
     causes = find_causes(log, slumps, down, stuck_workloads)
     findings = {slump.service: _judge_slump(log, slump, down) for slump in causes.slumps}
     # Of a workload's kinds, the first is the plainest. So the mark of a lesser failure hides no worse.
-    chosen: dict[tuple[bool, bool, str], Finding] = {}
+    chosen: dict[tuple[bool, bool, bool, str], Finding] = {}
     for service, finding in findings.items():
         if finding:
-            chosen.setdefault((finding.is_failure, service.is_read, service.workload), finding)
+            chosen.setdefault((finding.is_violation, finding.is_failure, service.is_read, service.workload), finding)
     yield from chosen.values()
     for streak in causes.keys:
         if not _is_set_aside(log, max(streak.failures[0][0], log.last_heal_ns)):

@@ -425,6 +425,11 @@ def test_timeouts_that_the_machine_explains_do_not_hide_errors_of_another_kind()
     assert [each.part for each in analyze_run(log).findings if each.is_failure] == ["cas"]
 
 
+def test_unexplained_slump_does_not_hide_a_violation_of_another_kind():
+    misbehave = either(fail_share(0.6, lambda node: error(node, "timeout")), fail_share(1, kinds=("cas",)))
+    assert judge(misbehave) == "violation liveness/operation/cas liveness/operation/write"
+
+
 def test_keys_do_not_count_as_stuck_if_all_writes_fail():
     assert judge(fail_share(1)) == "violation liveness/operation/write"
 
