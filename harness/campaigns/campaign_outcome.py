@@ -68,7 +68,7 @@ class CellComparison(msgspec.Struct, frozen=True):
 
     @property
     def headline(self) -> str:
-        return next(iter(self.comparison.lines), self.comparison.message)
+        return self.comparison.headline
 
     @property
     def subject(self) -> str:

@@ -18,9 +18,10 @@ from splitbrain.harness.search.allowed_faults import format_fault_type_and_varia
 
 def count_named_faults(log: RunLog) -> dict[str, int]:
     """Returns how many faults took effect, for each kind that the run could have had."""
-    plan, phases = log.plan, phases_reached_by_each_fault(log)
+    plan = log.plan
     if CHAOS in plan.faults or plan.scheduled_faults:
         return {}
+    phases = phases_reached_by_each_fault(log)
     counts = Counter(
         _choose_name(plan, format_fault_type_and_variant(fault))
         for fault in log.schedule

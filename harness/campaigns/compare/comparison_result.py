@@ -94,6 +94,10 @@ class Comparison(msgspec.Struct, frozen=True):
     is_slowdown: bool = False  # The outcome is `violation` only because a limit is exceeded.
 
     @property
+    def headline(self) -> str:
+        return next(iter(self.lines), self.message)
+
+    @property
     def verdict(self) -> str:
         """Returns the outcome as people are told it."""
         return "failed" if self.is_slowdown else self.outcome

@@ -39,6 +39,10 @@ class _Figure(NamedTuple):
     def is_speed(self) -> bool:
         return self.metric.key in {*SPEED_KEYS, "failover"}
 
+    @property
+    def is_slower(self) -> bool:
+        return self.metric.key in SPEED_KEYS and self.ratio.differs and self.loss > 0
+
     def describe(self) -> str:
         if not self.ratio.value:
             return f"{self.metric.key} (one build had none)"
@@ -71,7 +75,7 @@ def describe_limits(
 
 def describe_speed(ratios: Mapping[str, Ratio]) -> str:
     figures = [figure for figure in _list_figures(ratios, {}) if figure.metric.key in SPEED_KEYS]
-    slower = [figure for figure in figures if figure.ratio.differs and figure.loss > 0]
+    slower = [figure for figure in figures if figure.is_slower]
     faster = [figure for figure in reversed(figures) if figure.ratio.differs and figure.loss < 0]
     if slower:
         return f"Slower: {_join(slower)}; faster: {_join(faster[:1])}" if faster else f"Slower: {_join(slower)}"
@@ -86,9 +90,7 @@ def describe_speed(ratios: Mapping[str, Ratio]) -> str:
 
 
 def has_lost_speed(ratios: Mapping[str, Ratio]) -> bool:
-    return any(
-        each.metric.key in SPEED_KEYS and each.ratio.differs and each.loss > 0 for each in _list_figures(ratios, {})
-    )
+    return any(figure.is_slower for figure in _list_figures(ratios, {}))
 
 
 def _list_figures(ratios: Mapping[str, Ratio], limits: Mapping[str, float]) -> list[_Figure]:

@@ -73,7 +73,7 @@ def summarize_comparisons(metadata: CampaignMetadata, comparisons: Sequence[Comp
             baseline=cell.against,
             baseline_identity=_identify_side(comparison, replace(cell.plan, build=cell.against)),
             outcome=comparison.outcome,
-            headline=next(iter(comparison.lines), comparison.message),
+            headline=comparison.headline,
             ratios={
                 keys[row.label]: Estimate(row.ratio.value, row.ratio.low, row.ratio.high)
                 for row in comparison.rows
