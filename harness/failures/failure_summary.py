@@ -85,9 +85,9 @@ class TracedSimulation(msgspec.Struct):
 
 def simulate_and_record_events(scenario: Scenario) -> TracedSimulation:
     """Simulates a scenario, and keeps the protocol events that its nodes write."""
-    lines: list[bytes] = []
-    run = simulate(scenario, save_events=lambda _, text: lines.extend(text.splitlines()))
-    events = [msgspec.json.decode(line) for line in lines]
+    run = simulate(scenario)
+    event_logs = [source for source in run.log.nodes.events.values() if isinstance(source, bytes)]
+    events = [msgspec.json.decode(line) for event_log in event_logs for line in event_log.splitlines()]
     # The nodes measure time from when they started, but the history and the faults measure it from the first election.
     # Shift the nodes' timestamps to match.
     start_ns = min((event["t"] for event in events if event["kind"] == EventKind.LEADER_ELECTED), default=0)

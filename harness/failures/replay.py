@@ -35,7 +35,7 @@ from splitbrain.harness.failures.replay_scenario_loader import (
 )
 from splitbrain.harness.failures.same_failure import (
     find_expected_failure,
-    has_headline,
+    has_repeat,
     match_run,
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
@@ -158,7 +158,7 @@ def replay_in_simulator(
         differences.append("the first run was stopped by --stop-at-violation")
     same_failure = same_trace = None
     if original.signature:
-        same_failure = has_headline(Failure(original.signature), result.findings)
+        same_failure = has_repeat(Failure(original.signature), result.findings)
     elif original.failure:
         same_failure = result.failure == original.failure
     if source.trace_hash and scenario.plan.build == original.plan.build:

@@ -53,7 +53,7 @@ def open_simulated_cluster(scenario: Scenario, folder: Path, log_message: Callab
 
 def create_simulated_cluster(
     scenario: Scenario,
-    save_events: Callable[[str, bytes], None] | None,
+    save_events: Callable[[str, bytes], None],
     observer: StepObserver | None = None,
     coverage: Coverage | None = None,
 ) -> SimulatedCluster:

@@ -6,7 +6,6 @@ same simulation, but also writes a result folder and a report.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -49,32 +48,19 @@ class SimulatedRun(msgspec.Struct, frozen=True):
 
 
 def simulate(
-    scenario: Scenario,
-    observer: StepObserver | None = None,
-    coverage: Coverage | None = None,
-    save_events: Callable[[str, bytes], None] | None = None,
+    scenario: Scenario, observer: StepObserver | None = None, coverage: Coverage | None = None
 ) -> SimulatedRun:
     """Simulates a scenario and analyzes the result.
 
     `observer` is called each time a node handles an input. The default observer checks Raft's invariants, unless
-    `scenario.black_box` is set.
-
-    At the end of the run, `save_events` is called with each node's id and event log.
+    `scenario.black_box` is set. The nodes' event logs are checked in any case, as in a run with a folder: some rules
+    exist only there, and a seed must have one verdict.
 
     Raises:
         ClusterError: The build cannot be simulated.
     """
     event_logs: dict[str, bytes] = {}
-
-    def collect_event_log(node: str, event_log: bytes) -> None:
-        event_logs[node] = event_log
-        if save_events is not None:
-            save_events(node, event_log)
-
-    # In black-box mode, the simulator does not look at the nodes' internal state. So collect their event logs, from
-    # which Raft's invariants are checked after the run.
-    event_log_handler = collect_event_log if scenario.black_box else save_events
-    cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
+    cluster = create_simulated_cluster(scenario, event_logs.__setitem__, observer, coverage)
     log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
     recording = MemoryRecording()
     loop = create_run_loop_state(

@@ -141,6 +141,15 @@ def test_ctrl_c_kills_running_seeds_and_keeps_finished_ones(monkeypatch: pytest.
     assert not multiprocessing.active_children()
 
 
+@pytest.mark.slow
+def test_search_finds_what_only_the_event_logs_show() -> None:
+    """No node with a stale log wins in this seed, so that only the vote itself is wrong."""
+    plan = Plan(cluster="sim", build="bug:vote-for-stale-log", rate=100, seed=1)
+    findings = seed_search.simulate_seed(plan).findings
+    assert [finding.rule for finding in findings if finding.is_violation] == ["up-to-date-vote"]
+    assert seed_search.simulate_seed(replace(plan, build="current")).outcome == Outcome.PASS
+
+
 @pytest.mark.thorough
 def test_violation_found_in_memory_recurs_in_a_run_with_a_folder(tmp_path: Path) -> None:
     seed = get_recorded_seed("commits-older-term")

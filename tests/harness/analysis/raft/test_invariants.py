@@ -482,11 +482,10 @@ def test_check_time_grows_linearly_with_the_number_of_commits(tmp_path: Path) ->
 
 def check_events_of_chaos_run(seed: int, build: str, observer: StepObserver | None = None) -> tuple[RaftCheck, bool]:
     """Simulates a chaos run, and returns the check of its event logs and whether its history is linearizable."""
-    event_logs: dict[str, bytes] = {}
     plan = Plan(cluster="sim", faults=("chaos",), seed=seed, build=build)
-    run = simulate(generate_scenario(plan), observer, save_events=event_logs.__setitem__)
+    run = simulate(generate_scenario(plan), observer)
     is_linearizable = not any(finding.check == Check.HISTORY for finding in run.analysis.findings)
-    return check_raft_events(event_logs), is_linearizable
+    return run.analysis.raft, is_linearizable
 
 
 @pytest.mark.thorough
