@@ -184,9 +184,12 @@ def _generate_cells(
             is_kept = isinstance(matrix.seeds, tuple) and (are_regressions or _was_added_by_keep(matrix, file, index))
             version = 1 if is_kept else SCHEDULE_VERSION  # `keep` has written no version up to release 1.2.
         for plan in _expand_matrix(matrix, file.parent):
-            has_named_faults = plan.faults and CHAOS not in plan.faults
-            own_plan = replace(plan, schedule_version=version) if has_named_faults else plan
-            yield _make_cell_with_seeds(matrix, own_plan, folder_name)
+            yield _make_cell_with_seeds(matrix, select_schedule_version(plan, version), folder_name)
+
+
+def select_schedule_version(plan: Plan, version: int) -> Plan:
+    """Only named faults have one."""
+    return replace(plan, schedule_version=version) if plan.faults and CHAOS not in plan.faults else plan
 
 
 def _was_added_by_keep(matrix: Matrix, file: Path, index: int) -> bool:

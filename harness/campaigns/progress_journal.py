@@ -11,15 +11,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
 from splitbrain.harness.campaigns.jobs import JobResult, format_failures
-from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.matrix import Cell, select_schedule_version
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS, JSON_READ_ERRORS, write_atomically
 
 METADATA_VERSION = 2
 
@@ -56,9 +57,13 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
 def read_campaign_metadata(folder: Path) -> CampaignMetadata | None:
     """Returns the metadata in a campaign's folder, or None if it is missing, damaged, or from another version."""
     try:
-        metadata = msgspec.json.decode((folder / METADATA_FILE).read_bytes(), type=CampaignMetadata)
-    except (OSError, msgspec.DecodeError, RecursionError):
+        content = (folder / METADATA_FILE).read_bytes()
+        metadata = msgspec.json.decode(content, type=CampaignMetadata)
+    except JSON_READ_ERRORS:
         return None
+    if b'"schedule_version":' not in content:  # Releases up to 1.2 had only version 1.
+        cells = (replace(cell, plan=select_schedule_version(cell.plan, 1)) for cell in metadata.cells)
+        metadata = replace(metadata, cells=tuple(cells))
     return metadata if metadata.version == METADATA_VERSION else None
 
 
@@ -73,7 +78,7 @@ def read_journal(folder: Path) -> Iterator[JobResult]:
         for line in file:
             try:
                 result = msgspec.json.decode(line, type=JobResult)
-            except msgspec.DecodeError:
+            except JSON_DECODE_ERRORS:
                 # A kill or a power cut can leave a line half written. The line is skipped, so its job runs again.
                 continue
             if result.record.run:

@@ -40,6 +40,11 @@ class _DeletableRun(msgspec.Struct, frozen=True):
     size_bytes: int
     failure_signature: str | None  # A short label for the run's failures, or None if it had none.
 
+    @property
+    def value(self) -> tuple[bool, bool]:
+        """A run of a bisection has no report, and is no night's example."""
+        return self.failure_signature is not None, self.folder.parents[1].name != BISECTIONS_FOLDER
+
 
 def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
     """Deletes the run folders that exceed the campaign's limits on age and disk space.
@@ -74,7 +79,7 @@ def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_byt
     total_bytes = sum(run.size_bytes for run in runs_oldest_first)
     runs_per_signature = Counter(run.failure_signature for run in runs_oldest_first)
     selected = []
-    for run in sorted(runs_oldest_first, key=lambda run: run.failure_signature is not None):
+    for run in sorted(runs_oldest_first, key=lambda run: run.value):
         if total_bytes <= max_bytes:
             break
         if run.failure_signature is not None and runs_per_signature[run.failure_signature] == 1:

@@ -24,6 +24,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations, summarize_caveats_by_store
+from splitbrain.harness.campaigns.output.overview import list_side_findings
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
@@ -217,7 +218,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
 
 def _describe_bisection(bisection: Bisection, groups: list[GroupSummary]) -> list[str]:
     lines = [f"{bisection.name}: {bisection.describe()}"]
-    if others := sorted(set(bisection.other_failures).difference(*(group.all_signatures for group in groups))):
+    if others := list_side_findings([bisection], groups):
         lines.append(f"some of its runs also had a violation: {', '.join(others)}")
     return [*lines, bisection.command] if bisection.command else lines
 

@@ -19,6 +19,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource, build_images
 from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
+from splitbrain.harness.containers.image_cache import record_image_use
 from splitbrain.harness.containers.images import Image, ProgressReporter
 from splitbrain.harness.containers.store_image import DOCKERFILE_REPOSITORY
 
@@ -64,6 +65,8 @@ def ensure_service_images(
     Raises `ClusterError` if an image is missing or cannot be built.
     """
     tags = _build_service_images(source, project, report_progress)
+    for tag in set(tags.values()):
+        record_image_use(engine, tag)
     # One service may use an image that another service builds, and refer to it by its tag in the Compose file. But
     # Splitbrain builds images under new tags. So map each tag in the Compose file to the new tag.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}

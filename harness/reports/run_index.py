@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-import heapq
 import os
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -192,10 +191,20 @@ def sort_runs_table(table: pa.Table) -> pa.Table:
     return table.append_column("rank", rank).sort_by(keys).drop_columns("rank")
 
 
+def _select_listed_runs(rows: list[RunIndexRow]) -> list[RunIndexRow]:
+    """Takes the newest of each outcome, and of each failure, so that no frequent one displaces a rare one."""
+    counts: Counter[str] = Counter()
+    seen, listed = set(), []
+    for row in sorted(rows, key=attrgetter("name"), reverse=True):
+        counts[row.outcome] += 1
+        if counts[row.outcome] <= MAX_LISTED_RUNS or (row.outcome, row.kind, row.signature) not in seen:
+            seen.add((row.outcome, row.kind, row.signature))
+            listed.append(row)
+    return sorted(listed, key=lambda row: OUTCOME_ORDER.index(row.outcome))
+
+
 def render_index_page(rows: list[RunIndexRow], results: Path) -> str:
-    passed = [row for row in rows if row.outcome == Outcome.PASS]
-    others = heapq.nlargest(MAX_LISTED_RUNS, (row for row in rows if row.outcome != Outcome.PASS), attrgetter("name"))
-    listed = [*sorted(others, key=lambda row: OUTCOME_ORDER.index(row.outcome)), *passed[:MAX_LISTED_RUNS]]
+    listed = _select_listed_runs(rows)
     return render_html_page(
         "run_index.html",
         worst_outcome(Outcome(outcome) for outcome in {row.outcome for row in rows} - {UNFINISHED}),

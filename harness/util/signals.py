@@ -64,6 +64,18 @@ def _handle_stop_signal(signal_number: int, _frame: object) -> None:
 
 
 @contextlib.contextmanager
+def interrupt_after(seconds: float) -> Iterator[None]:
+    """Acts like Ctrl-C if a `with` block in the main thread takes longer. Forked processes are not affected."""
+    former_handler = signal.signal(signal.SIGALRM, _handle_stop_signal)
+    former_timer = signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *former_timer)
+        signal.signal(signal.SIGALRM, former_handler)
+
+
+@contextlib.contextmanager
 def defer_interrupts() -> Iterator[None]:
     """Postpones Ctrl-C and other stop signals during a `with` block.
 

@@ -97,17 +97,21 @@ class Repository(msgspec.Struct, frozen=True):
             " store of that commit, branch or tag"
         )
 
-    def list_commits(self, good: str, bad: str, paths: Sequence[str] = WHOLE_FOLDER) -> list[tuple[str, str]]:
-        """Returns the hash and subject of each first-parent commit in `good..bad` that changes `paths`, oldest first.
+    def list_commits(self, good: str, bad: str, paths: Sequence[str] = ()) -> list[tuple[str, str]]:
+        """Returns the hash and subject of each first-parent commit of `bad` that descends from `good`, oldest first.
+
+        With `paths`, only the commits that change them count.
 
         Raises `UsageError` if a revision does not exist, or if `good` is not an ancestor of `bad`.
         """
         good_hash, bad_hash = self.resolve_commit(good), self.resolve_commit(bad)
         if self.run_git("merge-base", "--is-ancestor", good_hash, bad_hash, check=False).returncode:
             raise UsageError(f"{bad} does not come after {good}: the good revision must be an ancestor of the bad one")
+        commit_range = f"{good_hash}..{bad_hash}"
+        descendants = set(self.run_git("rev-list", "--ancestry-path", commit_range).stdout.split())
         options = ("--reverse", "--first-parent", "--format=%H %s", "--no-commit-header")
-        lines = self.run_git("rev-list", *options, f"{good_hash}..{bad_hash}", "--", *paths).stdout.splitlines()
-        return [(line[:40], line[41:]) for line in lines]
+        lines = self.run_git("rev-list", *options, commit_range, "--", *paths).stdout.split("\n")
+        return [(line[:40], line[41:]) for line in lines if line[:40] in descendants]
 
     def describe_working_tree(self, paths: Sequence[str] = WHOLE_FOLDER) -> dict[str, Any]:
         """Returns a dict that describes the state of the git working tree.

@@ -9,7 +9,7 @@ For a failure that has risen, a build is *clean* if it had less than half of the
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
@@ -19,6 +19,8 @@ from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.util.stats import wilson_interval
 
 MAX_CHANCE = 0.1
+# A rare failure misses many nights by chance, and must not lose its answer each time.
+MAX_CHANCE_OF_ABSENCE = 0.001
 
 
 class BuildRuns(NamedTuple):
@@ -61,6 +63,23 @@ def find_good_end(
         else:
             bad, clean = bad.add(clean).add(build), NO_RUNS
     return GoodEnd(clean.commit, counts_as_good=False) if clean.judged else None
+
+
+def cut_at_absence(
+    tonight: BuildRuns, earlier: Sequence[BuildRuns], status: GroupStatus, former_rate: float
+) -> list[BuildRuns]:
+    """Returns the nights back to those in which the failure was clearly gone, or none.
+
+    Clean runs show that if they are too many for its former rate, or for its rate after them.
+    """
+    nights: list[BuildRuns] = []
+    for is_clean, group in groupby(earlier, key=lambda night: not night.failed and night.commit != tonight.commit):
+        streak = list(group)
+        nights += streak
+        if is_clean and (1 - former_rate) ** sum(night.judged for night in streak) <= MAX_CHANCE_OF_ABSENCE:
+            return nights
+    end = find_good_end(tonight, earlier, status, MAX_CHANCE_OF_ABSENCE)
+    return nights if end and end.counts_as_good else []
 
 
 def _compute_chance(bad: BuildRuns, clean: BuildRuns) -> float:

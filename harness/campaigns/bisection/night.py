@@ -11,7 +11,9 @@ import time
 from collections.abc import Hashable, Sequence
 from pathlib import Path
 
-from splitbrain.harness.campaigns.bisection.night_search import HasTime, NightSearch
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.bisection.night_search import UNFINISHED_REASON, HasTime, NightSearch
 from splitbrain.harness.campaigns.bisection.record import BisectionState, write_bisections
 from splitbrain.harness.campaigns.bisection.subjects import Subject, SubjectFinder, list_triggers
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
@@ -20,6 +22,7 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.signals import interrupt_after
 
 logger = logging.getLogger("splitbrain")
 
@@ -27,6 +30,7 @@ logger = logging.getLogger("splitbrain")
 RESERVED_RUNS = 200  # enough for a failure in a tenth of the runs
 MIN_RESERVED_SECONDS = 600.0  # Revisions must be built, however short the runs are.
 SLOWDOWN_SECONDS = 1_200.0
+OVERTIME_SECONDS = 600.0  # Then a build or a run is taken to hang.
 
 
 class NightBisections:
@@ -64,8 +68,14 @@ class NightBisections:
             comparisons = summarize_comparisons(report.metadata, report.compared)
             triggers = list_triggers(report.results, report.known)
             subjects = self._finder.find_subjects(report.results, triggers, comparisons)
-            if searches := [NightSearch(subject, self._folder, self._metadata) for subject in subjects]:
-                self._advance_searches(searches, lambda run_seconds: time.monotonic() + run_seconds < deadline)
+            searches = [
+                NightSearch(subject, self._folder, self._metadata, history)
+                for subject in subjects
+                if (history := self._finder.open_history(self._metadata.cells[subject.cell]))
+            ]
+            if searches:
+                with interrupt_after(max(0.0, seconds) + OVERTIME_SECONDS):
+                    self._advance_searches(searches, lambda run_seconds: time.monotonic() + run_seconds < deadline)
         except KeyboardInterrupt:
             self._progress.print_message("interrupted: the next night goes on with the bisections")
         except Exception:  # Nothing may keep the campaign from reporting the failure itself.
@@ -87,5 +97,9 @@ class NightBisections:
                 culprits = frozenset(culprit.commit for culprit in found if culprit)
                 try:
                     search.advance(has_time_for, self._max_jobs, culprits, self._progress)
+                except Exception as error:  # The other searches must go on.
+                    logger.exception("the bisection of %s has ended with an error", search.bisection.name)
+                    problem = f"{type(error).__name__}: {error}".partition("\n")[0]
+                    search.bisection = replace(search.bisection, reason=f"{problem}; {UNFINISHED_REASON}")
                 finally:
                     write_bisections(self._folder, [each.bisection for each in searches])

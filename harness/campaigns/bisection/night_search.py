@@ -19,10 +19,12 @@ from splitbrain.harness.campaigns.bisection.record import (
     Bisection,
     BisectionState,
     CommitEvidence,
+    format_probability,
 )
 from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
+from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
 from splitbrain.harness.campaigns.bisection.subjects import Subject
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
@@ -52,8 +54,9 @@ HasTime = Callable[[float], bool]  # takes the seconds that a further run would 
 
 
 class NightSearch:
-    def __init__(self, subject: Subject, folder: Path, metadata: CampaignMetadata) -> None:
+    def __init__(self, subject: Subject, folder: Path, metadata: CampaignMetadata, history: StoreHistory) -> None:
         self.bisection = subject.bisection
+        self._history = history
         self._folder = folder
         self._campaign_file = metadata.file
         self._cell = metadata.cells[subject.cell]
@@ -73,6 +76,8 @@ class NightSearch:
             plan = replace(make_comparison_plan(self._cell.plan), out=str(self._folder / BISECTIONS_FOLDER))
             runner = SlowdownRunner(search, plan, progress, keeps_passes=False)
             self._run_search(search, runner, has_time_for, MAX_BATCHES)
+            if self.bisection.state == BisectionState.FOUND:
+                self.bisection = replace(self.bisection, limit=search.limit)
         elif self._search_failure(has_time_for, max_jobs, culprits, progress).is_failure_missing and self._has_fallback:
             progress.print_message("replays do not bring the failure back: going on with fresh seeds")
             self._forget_replays()
@@ -138,21 +143,28 @@ class NightSearch:
             state, suspects, reason = search.conclude()
             if state == BisectionState.UNFINISHED and search.run_count >= max_runs:
                 state, reason = BisectionState.IMPOSSIBLE, f"{format_count(search.run_count, 'run')} did not decide it"
+            elif state == BisectionState.UNFINISHED:
+                older = search.compute_probabilities()[0]
+                doubt = f"none of these commits: {format_probability(older)}; " if older > 1 / 2 else ""
+                reason = doubt + UNFINISHED_REASON
             others = {*self.bisection.other_failures, *(self._prefix + name for name in search.other_failures)}
             self.bisection = replace(
                 self.bisection,
                 state=state,
                 suspects=suspects,
-                reason=UNFINISHED_REASON if state == BisectionState.UNFINISHED else reason.partition("\n")[0],
+                reason=reason.partition("\n")[0],
                 runs=search.run_count,
                 other_failures=tuple(sorted(others)),
             )
-            is_answered = state in {BisectionState.FOUND, BisectionState.OLDER}
-            self.bisection = replace(self.bisection, command="" if is_answered else self._format_command())
+            self.bisection = replace(self.bisection, command=self._format_command())
 
     def _format_command(self) -> str:
         """`bisect` can follow a slowdown, or a violation that good commits lack. Only a night follows the rest."""
         bisection: Bisection = self.bisection
+        if bisection.state == BisectionState.FOUND:
+            return self._history.format_show_command(bisection.suspects[0].commit)
+        if bisection.state == BisectionState.OLDER:
+            return ""
         bad = next((each.commit for each in bisection.commits[1:] if each.failures), bisection.bad)
         words = [PROGRAM, "bisect", "--good", bisection.good[:SHORT_HASH_LENGTH], "--bad", bad[:SHORT_HASH_LENGTH]]
         if bisection.limit:

@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.sightings import GroupStatus
-from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 from splitbrain.harness.util.text import format_count
 
 BISECTIONS_FILE = "bisections.json"
@@ -60,7 +60,7 @@ class Bisection(msgspec.Struct, frozen=True):
     # cannot be tested.
     suspects: tuple[Suspect, ...] = ()
     runs: int = 0  # in all nights
-    command: str = ""  # goes on by hand, or else starts the next night
+    command: str = ""  # shows the commit that was found, or goes on by hand, or else starts the next night
     other_failures: tuple[str, ...] = ()  # the signatures of further violations in its runs, on any commit
     status: GroupStatus | None = None  # of the failure, when its bisection began
     # The rest lets the next night go on.
@@ -83,8 +83,14 @@ class Bisection(msgspec.Struct, frozen=True):
         """Whether good commits have the failure too, only less often. A busy machine can cause an unexplained one."""
         return self.status == GroupStatus.RISEN or self.is_unexplained
 
+    @property
+    def is_worth_retrying(self) -> bool:
+        """An end may build on another night, and a slowdown that was too small to follow may have grown."""
+        has_skipped_end = any(end.skip_reason for end in (*self.commits[:1], *self.commits[-1:]))
+        return self.state == BisectionState.IMPOSSIBLE and (has_skipped_end or bool(self.limit))
+
     def describe(self) -> str:
-        """Returns one line of plain text, which does not name the failure or the limit."""
+        """Returns one line of plain text, which does not name the failure."""
         commit_range = f"{self.good[:SHORT_HASH_LENGTH]}..{self.bad[:SHORT_HASH_LENGTH]}"
         runs = format_count(self.runs, "run")
         if self.state == BisectionState.IMPOSSIBLE:
@@ -99,6 +105,7 @@ class Bisection(msgspec.Struct, frozen=True):
             suspect = f"the suspect is {first.label}, with {format_probability(first.probability)}"
             return f"bisection of {commit_range} unfinished after {runs}: {suspect}; {self.reason}"
         since = "more frequent since" if self.may_fail_anywhere else "since"
+        since = f"beyond {self.limit} {since}" if self.limit else since
         if self.culprit:
             return f"{since} {first.label}, with a probability of {format_probability(first.probability)} after {runs}"
         others = ", ".join(suspect.commit[:SHORT_HASH_LENGTH] for suspect in self.suspects[1:])
@@ -114,7 +121,7 @@ def read_bisections(campaign_folder: Path) -> list[Bisection]:
     """Returns none if the night made none, or if the file is damaged."""
     try:
         return msgspec.json.decode((campaign_folder / BISECTIONS_FILE).read_bytes(), type=list[Bisection])
-    except (OSError, msgspec.DecodeError, RecursionError):
+    except JSON_READ_ERRORS:
         return []
 
 

@@ -2,13 +2,14 @@
 
 A *subject* is a failure that is new, back or risen, a slowdown beyond a limit, or a bisection that an earlier night has
 left unfinished. A failure stays new until it is marked, so its answer is carried from night to night. It is bisected
-again only if it has clearly been gone since, or if it is now back or risen.
+again only if it has clearly been gone since, if it is now back or risen, or if its commits have left the branch.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
-from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
+from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, cut_at_absence, find_good_end
 from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, read_bisections
 from splitbrain.harness.campaigns.bisection.slowdown_search import format_limits
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
@@ -38,8 +39,6 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.text import join_with_and
 
-# A rare failure misses many nights by chance, and must not lose its answer each time.
-MAX_CHANCE_OF_ABSENCE = 0.001
 SHALLOW_REASON = (
     "the clone is shallow; get the whole history with `git fetch --unshallow`, or `fetch-depth: 0` on GitHub"
 )
@@ -107,7 +106,7 @@ class SubjectFinder:
 
     def may_bisect_slowdown(self, cell: Cell) -> bool:
         is_limited = bool(cell.limit) and cell.against.startswith("git:")
-        return is_limited and self._can_run_here(cell) and self._open_history(cell) is not None
+        return is_limited and self._can_run_here(cell) and self.open_history(cell) is not None
 
     @cached_property
     def _nights(self) -> list[CampaignSummary]:
@@ -118,18 +117,28 @@ class SubjectFinder:
         """The latest bisection of each failure and slowdown that has begun. A resumed night has its own."""
         earlier_folders = list_earlier_campaign_folders(self._folder, self._metadata.campaign)[-MAX_EARLIER_NIGHTS:]
         latest = {}
-        for folder in (*earlier_folders, self._folder):
+        for folder in (self._folder, *reversed(earlier_folders)):
             for bisection in read_bisections(folder):
-                if bisection.commits and bisection.combination in self._combinations:
-                    source = str(folder / bisection.scenario) if bisection.scenario else ""
-                    subject = Subject(bisection, self._combinations.index(bisection.combination), source)
-                    latest[bisection.signature or bisection.combination] = subject, folder
-        return [each for each in latest.values() if self._can_run_here(self._metadata.cells[each[0].cell])]
+                key = bisection.signature or bisection.combination
+                if key not in latest and (subject := self._carry_over(bisection, folder)):
+                    latest[key] = subject, folder
+        return list(latest.values())
+
+    def _carry_over(self, bisection: Bisection, folder: Path) -> Subject | None:
+        if not bisection.commits or bisection.combination not in self._combinations or bisection.is_worth_retrying:
+            return None
+        index = self._combinations.index(bisection.combination)
+        cell = self._metadata.cells[index]
+        history = self.open_history(cell) if self._can_run_here(cell) else None
+        revision = "HEAD" if cell.plan.build == DEFAULT_BUILD else cell.plan.build.removeprefix("git:")
+        if history is None or not history.is_ancestor(bisection.bad, revision):
+            return None
+        return Subject(bisection, index, str(folder / bisection.scenario) if bisection.scenario else "")
 
     def _can_run_here(self, cell: Cell) -> bool:
         return not self._has_workers or cell.plan.cluster == "sim"
 
-    def _open_history(self, cell: Cell) -> StoreHistory | None:
+    def open_history(self, cell: Cell) -> StoreHistory | None:
         """Returns None unless the cell's build comes from a repository, as an image or a planted bug does not."""
         plan = cell.plan
         if plan.build != DEFAULT_BUILD and not plan.build.startswith("git:"):
@@ -145,7 +154,7 @@ class SubjectFinder:
         """Takes the first combination in which the failure can be bisected."""
         impossible = None
         for bucket in trigger.buckets:
-            history = self._open_history(self._metadata.cells[bucket.cell])
+            history = self.open_history(self._metadata.cells[bucket.cell])
             if history is None:
                 continue
             bisection = Bisection(
@@ -156,9 +165,12 @@ class SubjectFinder:
                 is_unexplained=bucket.is_unexplained,
             )
             try:
-                if answer := self._find_earlier_answer(trigger, tonight):
-                    return answer
+                previous = self._find_previous_subject(trigger)
+                if previous and not self._cut_at_absence(previous, trigger, tonight):
+                    return previous
                 runs, earlier = self._count_builds(bucket.cell, trigger, history, tonight)
+                if previous and previous.cell == bucket.cell:  # The nights before had another bug.
+                    earlier = iter(self._cut_at_absence(previous, trigger, tonight))
                 good_end = find_good_end(runs, earlier, trigger.status)
                 if good_end is None:
                     raise UsageError(NO_GOOD_BUILD_REASON)
@@ -171,23 +183,25 @@ class SubjectFinder:
             return Subject(replace(bisection, rate=runs.least_rate), bucket.cell, source)
         return impossible
 
-    def _find_earlier_answer(self, trigger: Trigger, tonight: Sequence[CombinationRuns]) -> Subject | None:
+    def _find_previous_subject(self, trigger: Trigger) -> Subject | None:
         for subject, _ in self._earlier:
-            bisection, history = subject.bisection, self._open_history(self._metadata.cells[subject.cell])
-            is_same = bisection.signature in trigger.signatures and trigger.status in {
-                bisection.status,
-                GroupStatus.NEW,
-            }
-            if not (is_same and history):
-                continue
-            try:
-                runs, earlier = self._count_builds(subject.cell, trigger, history, tonight)
-            except UsageError:
-                return subject
-            gone = find_good_end(runs, earlier, trigger.status, MAX_CHANCE_OF_ABSENCE)
-            if not (gone and gone.counts_as_good and history.is_ancestor(bisection.bad, gone.commit)):
+            bisection = subject.bisection
+            if bisection.signature in trigger.signatures and trigger.status in {bisection.status, GroupStatus.NEW}:
                 return subject
         return None
+
+    def _cut_at_absence(
+        self, previous: Subject, trigger: Trigger, tonight: Sequence[CombinationRuns]
+    ) -> list[BuildRuns]:
+        """Returns the builds since a bisected failure was gone, or none if it has stayed."""
+        bisection, history = previous.bisection, self.open_history(self._metadata.cells[previous.cell])
+        assert history is not None
+        try:
+            runs, earlier = self._count_builds(previous.cell, trigger, history, tonight)
+        except UsageError:
+            return []
+        since = takewhile(lambda each: history.is_ancestor(bisection.bad, each.commit), earlier)
+        return cut_at_absence(runs, list(since), trigger.status, bisection.rate)
 
     def _count_builds(
         self, cell_index: int, trigger: Trigger, history: StoreHistory, tonight: Sequence[CombinationRuns]
@@ -234,7 +248,7 @@ class SubjectFinder:
         self, cell_index: int, comparison: ComparedBuilds, tonight: Sequence[CombinationRuns]
     ) -> Subject | None:
         cell, limits = self._metadata.cells[cell_index], select_exceeded_limits(comparison)
-        if not limits or (history := self._open_history(cell)) is None:
+        if not limits or (history := self.open_history(cell)) is None:
             return None
         bisection = Bisection(BisectionState.UNFINISHED, comparison.combination, limit=format_limits(limits))
         identities = (each.identity for each in reversed(tonight) if each.combination == comparison.combination)

@@ -46,6 +46,8 @@ class _Figure(NamedTuple):
     def describe(self) -> str:
         if not self.ratio.value:
             return f"{self.metric.key} (one build had none)"
+        if self.metric.more_is_better and self.limit is not None and self.loss > 0:
+            return f"{self.metric.key} {100 * self.loss:.0f} % worse"  # The limit is on this, and not on the fall.
         return f"{self.metric.key} {100 * (self.ratio.value - 1):+.0f} %"
 
     def describe_suspicion(self) -> str:

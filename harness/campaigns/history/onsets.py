@@ -95,7 +95,8 @@ def find_onset(
         for runs in night.combinations:
             if runs.combination not in rates or not runs.judged:
                 continue
-            if runs.identity in failing_builds and not runs.identity.dirty:
+            # Many builds print one version, such as 0.1.0-dev.
+            if runs.identity in failing_builds and not (runs.identity.dirty or runs.identity.version):
                 lucky_runs += runs.judged
             else:
                 clean.append(DatedRuns(night.began, runs))

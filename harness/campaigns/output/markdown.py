@@ -15,7 +15,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
-from splitbrain.harness.campaigns.output.overview import NightOverview, find_bisection
+from splitbrain.harness.campaigns.output.overview import NightOverview, describe_onset, find_bisection
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
@@ -179,8 +179,7 @@ def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSumm
         title = _escape_github_property(
             name_failure(f"{group.status} failure {group.id}", is_unexplained=group.is_unexplained)
         )
-        bisection = find_bisection(group, bisections)
-        since = [bisection.describe()] if bisection else group.since
+        since = describe_onset(group.since, find_bisection(group, bisections))
         lines = [group.reason, *since, *group.remarks, group.command, str(report.folder / "summary.md")]
         message = _escape_github_message("\n".join(lines))
         annotations.append(f"::{level} title={title}::{message}")

@@ -94,7 +94,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
         group, bisection = example.group, find_bisection(example.group, bisections)
         title = _format_title(example)
         history = group.differences[-1:] if group.status == GroupStatus.RISEN else group.since
-        since = bisection.describe() if bisection else next(iter(history), "")
+        since = "; ".join(describe_onset(history[:1], bisection))
         steps = suggest_steps(report.folder, group, bisection)
     else:
         title, since, steps = _describe_night_without_change(report, groups), "", []
@@ -108,7 +108,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
         example=example,
         leading_comparison=compared,
         continued=[bisection for bisection in bisections if bisection not in shown],
-        side_findings=_list_side_findings(bisections, groups),
+        side_findings=list_side_findings(bisections, groups),
         builds=_list_builds(report),
         steps=steps,
     )
@@ -135,10 +135,26 @@ def list_changes(groups: Sequence[GroupSummary], bisections: Sequence[Bisection]
     return sorted(changes.values(), key=lambda change: (change.groups[0].is_unexplained, change.culprit is None))
 
 
+def describe_onset(history: Sequence[str], bisection: Bisection | None) -> list[str]:
+    """A bisection that has any result says more than the `history` of the nights."""
+    return [*(history if _has_no_result(bisection) else ()), *([bisection.describe()] if bisection else ())]
+
+
+def _has_no_result(bisection: Bisection | None) -> bool:
+    return bisection is None or bisection.state == BisectionState.IMPOSSIBLE
+
+
 def suggest_steps(night_folder: Path, group: GroupSummary, bisection: Bisection | None) -> list[Step]:
     steps = _suggest_steps_of_bisection(bisection)
     run = relative_to_cwd(night_folder.parent / group.run) if group.run else ""
-    if bisection is None and run and group.commit_range and group.is_primary and not group.is_unexplained:
+    if (
+        _has_no_result(bisection)
+        and not steps
+        and run
+        and group.commit_range
+        and group.is_primary
+        and not group.is_unexplained
+    ):
         good, bad = (commit[:SHORT_HASH_LENGTH] for commit in group.commit_range)
         command = [PROGRAM, "bisect", "--good", good, "--bad", bad, "--run", run]
         steps.append(Step("Find the commit", shlex.join(command)))
@@ -152,11 +168,11 @@ def suggest_steps(night_folder: Path, group: GroupSummary, bisection: Bisection 
 
 
 def _suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
-    if bisection and bisection.culprit:
-        return [Step("Read the commit", f"git show {bisection.culprit.commit[:SHORT_HASH_LENGTH]}")]
-    if bisection and bisection.command:
-        return [Step("Find the commit", bisection.command)]
-    return []
+    if bisection is None or not bisection.command:
+        return []
+    return [
+        Step("Read the commit" if bisection.state == BisectionState.FOUND else "Find the commit", bisection.command)
+    ]
 
 
 def _pair_comparisons(report: CampaignReport, bisections: Sequence[Bisection]) -> Iterator[ComparedChange]:
@@ -166,7 +182,7 @@ def _pair_comparisons(report: CampaignReport, bisections: Sequence[Bisection]) -
         yield ComparedChange(entry, next(own, None))
 
 
-def _list_side_findings(bisections: Sequence[Bisection], groups: Sequence[GroupSummary]) -> list[str]:
+def list_side_findings(bisections: Sequence[Bisection], groups: Sequence[GroupSummary]) -> list[str]:
     met = {signature for bisection in bisections for signature in bisection.other_failures}
     return sorted(met.difference(*(group.all_signatures for group in groups)))
 

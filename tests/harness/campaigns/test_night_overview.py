@@ -40,14 +40,17 @@ def read_first_screen(report):
 
 def trace_to(signature, commit, state=BisectionState.FOUND):
     suspects = (Suspect(commit, SUBJECT, 0.99),)
-    return Bisection(state, "", signature, good=COMMIT_A, bad=COMMIT_C, suspects=suspects, command="bisect on")
+    return Bisection(state, "", signature, good=COMMIT_A, bad=COMMIT_C, suspects=suspects, command="go on")
 
 
-def test_new_failure_names_its_builds_and_the_bisection_between_them(tmp_path):
+@pytest.mark.parametrize("bisections", [[], [Bisection(BisectionState.IMPOSSIBLE, "", "stale-read/follower")]])
+def test_new_failure_names_its_builds_and_the_bisection_between_them(tmp_path, bisections):
     first = play_night(tmp_path, COMMIT_A, 3, faults="kill")
     assert [step.label for step in build_overview(first).steps] == ["Replay it", "Run its seed"]
     play_night(tmp_path, COMMIT_B, runs=12)
     report = play_night(tmp_path, COMMIT_C, 3)
+    write_bisections(report.folder, bisections)
+    write_campaign_outputs(report)
     command = f"bisect --good {COMMIT_B[:12]} --bad {COMMIT_C[:12]} --run "
     for text in (read_first_screen(report), (report.folder / "summary.md").read_text()):
         assert command in text
@@ -66,7 +69,7 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
 
     night = build_overview(report)
     assert [len(change.groups) for change in night.changes] == [2, 1]
-    assert night.steps[0].command == f"git show {COMMIT_B[:12]}"
+    assert night.steps[0] == ("Read the commit", "go on")
     assert [bisection.signature for bisection in night.continued] == ["lost-update"]
     assert night.side_findings == ["dirty-read"]
     page, summary = read_first_screen(report), (report.folder / "summary.md").read_text()

@@ -28,8 +28,8 @@ def test_old_passes_are_deleted_but_never_the_last_run_of_a_failure(tmp_path: Pa
     assert count_run_folders(old) == 3, "only the three violations remain"
     assert (old.folder / "summary.md").exists()
 
-    oldest_of_bisection = old.folder / "bisected" / "runs" / "20190101T000000.000Z-git-1"
-    shutil.copytree(next(old.folder.glob("*/run.json")).parent, oldest_of_bisection)
+    newest_of_bisection = old.folder / "bisected" / "runs" / "20210101T000000.000Z-git-1"
+    shutil.copytree(next(old.folder.glob("*/run.json")).parent, newest_of_bisection)
     run_nightly_campaign(tmp_path, keep=Retention(gigabytes=1e-9))
     assert count_run_folders(old) == 1
-    assert not oldest_of_bisection.exists()
+    assert not newest_of_bisection.exists()

@@ -157,6 +157,13 @@ def test_page_says_how_many_older_runs_only_the_table_has(tmp_path: Path, monkey
     assert len(pd.read_parquet(tmp_path / "runs.parquet")) == 4
 
 
+def test_newer_runs_without_a_verdict_displace_no_violation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    add_run(tmp_path, EARLIER_RUN, "violation")
+    add_run(tmp_path, LATER_RUN, "inconclusive")
+    monkeypatch.setattr(run_index, "MAX_LISTED_RUNS", 1)
+    assert extract_row_outcomes(write_run_index_page(tmp_path).read_text()) == ["violation", "inconclusive"]
+
+
 def test_night_that_has_ended_is_read_again_only_if_its_folder_has_changed(tmp_path: Path) -> None:
     folder = add_run(tmp_path, EARLIER_RUN, "pass", campaign="night", has_report=False)
     (folder.parent / "findings.json").touch()

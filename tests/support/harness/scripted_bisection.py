@@ -70,3 +70,9 @@ def create_repository(folder: Path, versions: list[str], file: str = "store.py")
     run_git(folder, "fast-import", "--quiet", stdin=stream)
     run_git(folder, "reset", "--quiet", "--hard")
     return run_git(folder, "rev-list", "--reverse", "HEAD").split()
+
+
+def commit_all(folder: Path, subject: str) -> str:
+    run_git(folder, "add", "--all")
+    run_git(folder, "-c", "user.name=Test", "-c", "user.email=test@example.com", "commit", "--quiet", "-m", subject)
+    return run_git(folder, "rev-parse", "HEAD").strip()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import shutil
+import time
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,7 +18,13 @@ from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import job_dispatcher
 from splitbrain.harness.campaigns.bisection import night, night_search, slowdown_runner, subjects
 from splitbrain.harness.campaigns.bisection.failure_runner import run_batch_job
-from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, Suspect, read_bisections
+from splitbrain.harness.campaigns.bisection.record import (
+    Bisection,
+    BisectionState,
+    Suspect,
+    read_bisections,
+    write_bisections,
+)
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
 from splitbrain.harness.campaigns.bisection.subjects import SubjectFinder, list_triggers, select_exceeded_limits
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -29,12 +36,14 @@ from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.stats import Estimate
 from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
 from tests.support.harness.inline_pool import InlinePool
 from tests.support.harness.scripted_bisection import (
     LOST,
     ScriptedRecipe,
+    commit_all,
     create_repository,
     make_run,
     make_timed_run,
@@ -120,6 +129,7 @@ def test_new_failure_is_bisected_once_from_the_last_good_build(project):
     assert project.find_culprit(bisections) == 6
     assert (bisections[0].good, bisections[0].bad) == (project.commits[3], project.commits[12])
     assert bisections[0].describe().startswith(f"since {project.commits[6][:12]} (Change 6), with a probability of 99")
+    assert shlex.split(bisections[0].command)[-2:] == ["show", project.commits[6][:12]]
     assert set(project.bisected) == {"replay"}
     assert (project.report.outcome, project.report.results.run_count) == (Outcome.VIOLATION, 6)
     assert project.play(13, 4) == bisections
@@ -132,6 +142,55 @@ def test_failure_that_was_clearly_gone_is_bisected_again(project):
     project.play(9, matrix=Matrix(seeds="1..20"))
     project.first_bad = 11
     assert project.find_culprit(project.play(12, 6)) == 11
+
+
+def test_rarer_bug_with_the_signature_of_a_fixed_one_gets_its_own_commit(project):
+    project.play(0)
+    project.play(7, 6)
+    project.play(8)
+    project.play(9)
+    project.first_bad = 11
+    bisections = project.play(12, 1)
+    assert (bisections[0].good, project.find_culprit(bisections)) == (project.commits[8], 11)
+    assert project.play(13, 1) == bisections
+
+
+def test_rare_failure_keeps_its_answer_through_a_clean_night(project):
+    project.play(0)
+    bisections = project.play(7, 1)
+    project.play(9)
+    assert project.play(12, 1) == bisections
+    assert not project.bisected
+
+
+def test_end_that_could_not_be_built_is_tried_again(project, monkeypatch):
+    def fail(*_):
+        raise UsageError("the network is down")
+
+    project.play(0)
+    with monkeypatch.context() as patch:
+        patch.setattr(ScriptedRecipe, "build_commit", fail)
+        assert "the network is down" in project.play(12, 4)[0].reason
+    assert project.find_culprit(project.play(12, 4)) == 6
+
+
+def test_answer_is_dropped_when_its_commits_are_rebased_away(project):
+    project.play(0)
+    project.play(12, 4)
+    run_git(project.clone, "reset", "--quiet", "--hard", project.commits[3])
+    for number in range(4, 16):
+        (project.clone / "store.py").write_text(f"rebased {number}")
+        project.commits[number] = commit_all(project.clone, f"Change {number}")
+    assert project.find_culprit(project.play(12, 4)) == 6
+
+
+def test_build_that_hangs_does_not_hold_up_the_night(project, monkeypatch):
+    project.play(0)
+    monkeypatch.setattr(night, "OVERTIME_SECONDS", 0.1 - 3 * RUN_SECONDS)
+    monkeypatch.setattr(campaign_module, "compute_total_budget_seconds", lambda _: 9 * RUN_SECONDS)
+    monkeypatch.setattr(ScriptedRecipe, "build_commit", lambda *_: time.sleep(100))
+    (bisection,) = project.play(12, 4)
+    assert (bisection.state, bisection.runs, project.report.outcome) == (UNFINISHED, 0, Outcome.VIOLATION)
 
 
 def test_failure_that_is_back_is_bisected_again_and_a_known_one_is_not(project):
@@ -253,6 +312,7 @@ def test_interrupt_or_error_leaves_the_night_as_it_was(project, error):
     project.run_commit = fail
     (bisection,) = project.play(12, 4)
     assert (bisection.state, project.report.ended, project.report.outcome) == (UNFINISHED, True, Outcome.VIOLATION)
+    assert (error.__name__ in bisection.describe()) == (error is not KeyboardInterrupt)
 
 
 @pytest.mark.parametrize(
@@ -312,8 +372,11 @@ def test_slowdown_is_bisected_once_from_its_baseline(project, monkeypatch):
     assert shlex.split(unfinished.command)[-4:] == ["--limit", "p50=10%", "--nodes", "3"]
     bisections = project.play(12, matrix=matrix)
     assert (bisections[0].good, project.find_culprit(bisections)) == (project.commits[1], 6)
+    assert bisections[0].describe().startswith("beyond p50=10% since ")
     assert project.play(12, matrix=matrix) == bisections
     assert not project.bisected
+    write_bisections(project.report.folder, [replace(bisections[0], state=IMPOSSIBLE, reason="too close to tell")])
+    assert project.find_culprit(project.play(12, matrix=matrix)) == 6
     assert "not a revision" in project.play(12, matrix=replace(matrix, against="image:old"))[0].reason
 
 
@@ -324,6 +387,7 @@ def test_several_suspects_are_no_culprit():
     assert "no run can rule out: bbbb" in bisection.describe()
 
 
-def test_damaged_record_counts_as_none(tmp_path):
-    (tmp_path / "bisections.json").write_text('[{"state": 1')
+@pytest.mark.parametrize("content", [b'[{"state": 1', b'[{"state": "older", "combination": "\xff"}]'])
+def test_damaged_record_counts_as_none(tmp_path, content):
+    (tmp_path / "bisections.json").write_bytes(content)
     assert read_bisections(tmp_path) == []

@@ -254,7 +254,7 @@ class TestLimits:
             run.metrics["availability"] *= 0.8 + 0.001 * index
         comparison = compare_measured_runs(runs_a, runs_b, availability=0.1)
         assert comparison.outcome == Outcome.VIOLATION
-        assert comparison.lines[0] == "Worse: availability -20 %, limit 10 %"
+        assert comparison.lines[0] == "Worse: availability 24 % worse, limit 10 %"
 
 
 class TestHeadline:

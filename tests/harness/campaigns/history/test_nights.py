@@ -1,5 +1,6 @@
 """Tests the reader of the history, and the table of every seed, on nights of this and of an earlier release."""
 
+import re
 import shutil
 from collections import Counter
 
@@ -65,6 +66,23 @@ def test_night_of_an_earlier_release_reads_like_a_new_one_and_stays_unchanged(tm
     old = read_night(folder)
     assert (old.combinations, old.outcome, old.groups) == (new.combinations, new.outcome, new.groups)
     assert files == {path: path.stat().st_mtime_ns for path in folder.iterdir()}
+
+
+def test_named_faults_of_an_earlier_release_keep_their_schedule_version(tmp_path):
+    folder = play_night(tmp_path, COMMIT_A, 1, faults="kill").folder
+    (new,) = read_night(folder).combinations
+    convert_to_release_1_2(folder)
+    metadata = folder / "campaign.json"
+    metadata.write_text(re.sub(r', "schedule_version": \d', "", metadata.read_text()))
+    assert read_night(folder).combinations[0].combination == f"{new.combination}, schedule version 1"
+
+
+def test_byte_that_is_no_text_costs_only_its_line_of_the_journal(tmp_path):
+    folder = play_night(tmp_path, COMMIT_A).folder
+    convert_to_release_1_2(folder)
+    journal = folder / "runs.jsonl"
+    journal.write_bytes(journal.read_bytes().replace(b'"current"', b'"cur\xffent"', 1))
+    assert read_night(folder).combinations[0].runs == 5
 
 
 def test_cache_is_used_and_may_be_damaged_or_impossible(tmp_path, monkeypatch):
