@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 from random import Random
 from typing import Any
 
@@ -68,7 +69,7 @@ PARTITION_RULE_BY_KILL_VARIANT = {
 # The longest that a kill may be postponed to make it coincide with a partition, as a fraction of the time available for
 # faults.
 MAX_KILL_WAIT_SHARE = 0.25
-MIN_PARTITIONS_TO_SPARE_ONE = 3
+PARTITIONS_PER_SPARED_ONE = 3
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
 # Where the opening is not varied, the seed of a very short run picks the last fault of each type.
@@ -248,7 +249,7 @@ def _generate_timeline(
         and [each.kind for each in partitions[:2]] == BACK_TO_BACK_VARIANTS
     ):
         at_ns = min(at_ns, _start_time_ns(partitions[1]))  # The kill of the followers must not miss it.
-    spared = _select_spared_partition(settings, fault_type, partitions)
+    spared = _select_spared_partitions(settings, fault_type, partitions)
     partitions = [partition for partition in partitions if partition not in spared]
     slots = (settings.end_ns - at_ns + round(timing.gap_seconds[0] * SECOND)) // mean_cycle_ns  # The last has no gap.
     is_varied = settings.version > 1 and slots >= 2 and bool(policy.opening_variants)
@@ -262,6 +263,7 @@ def _generate_timeline(
                 upcoming_variants = vary_first_round(settings.seed, fault_type, policy, upcoming_variants, slots)
         duration_ns = round(rng.uniform(*timing.duration_seconds) * SECOND)
         if fault_type == "kill" and settings.version > 1:
+            at_ns = _postpone_past(spared, at_ns, duration_ns)
             upcoming_variants.sort(key=partial(_rank_kill, policy, partitions, at_ns, duration_ns, mean_cycle_ns))
         is_probably_last = not is_varied and at_ns + duration_ns + mean_cycle_ns > settings.end_ns
         if is_probably_last and (variant := _last_variant_of_short_run(settings, policy, number, upcoming_variants[0])):
@@ -270,10 +272,7 @@ def _generate_timeline(
         if fault_type == "kill" and (rule := PARTITION_RULE_BY_KILL_VARIANT.get(upcoming_variants[0])):
             latest_ns = at_ns + round(MAX_KILL_WAIT_SHARE * settings.period_ns)
             at_ns, cooldown_end_ns = _align_kill_with_partition(rule, rng, at_ns, latest_ns, duration_ns, partitions)
-        for outage in sorted([*outages, *spared], key=_start_time_ns):
-            recovered_ns = _end_time_ns(outage) + GAP_BETWEEN_OUTAGES_NS
-            if _start_time_ns(outage) < at_ns + duration_ns and at_ns < recovered_ns:
-                at_ns = recovered_ns
+        at_ns = _postpone_past([*outages, *spared], at_ns, duration_ns)
         until_ns = at_ns + duration_ns
         if until_ns > settings.end_ns:
             return
@@ -287,11 +286,26 @@ def _generate_timeline(
         upcoming_variants.pop(0)
 
 
-def _select_spared_partition(settings: _ScheduleSettings, fault_type: str, partitions: Sequence[Fault]) -> list[Fault]:
-    """Returns the first one that isolates the leader. No node is killed then, since only a live leader can do harm."""
-    if settings.version == 1 or fault_type not in NODE_KILLING_TYPES or len(partitions) < MIN_PARTITIONS_TO_SPARE_ONE:
+def _postpone_past(outages: Sequence[Fault], at_ns: int, duration_ns: int) -> int:
+    """Returns the first start from `at_ns` on at which a fault overlaps neither these nor the recovery from them."""
+    for outage in sorted(outages, key=_start_time_ns):
+        recovered_ns = _end_time_ns(outage) + GAP_BETWEEN_OUTAGES_NS
+        if _start_time_ns(outage) < at_ns + duration_ns and at_ns < recovered_ns:
+            at_ns = recovered_ns
+    return at_ns
+
+
+def _select_spared_partitions(settings: _ScheduleSettings, fault_type: str, partitions: Sequence[Fault]) -> list[Fault]:
+    """Returns up to two that isolate the leader. No node is killed then, since only a live leader can do harm.
+
+    One leads into `leaders-apart`, which needs the old leader too. The other is the first that ends in a heal.
+    """
+    if settings.version == 1 or fault_type not in NODE_KILLING_TYPES:
         return []
-    return [each for each in partitions if each.kind in {"halves", "isolate-leader"} and "leader" in each.targets][:1]
+    lead_ins = [first for first, second in pairwise(partitions) if [first.kind, second.kind] == BACK_TO_BACK_VARIANTS]
+    others = [each for each in partitions if each.kind in {"halves", "isolate-leader"} and "leader" in each.targets]
+    healed = [each for each in others if each not in lead_ins]
+    return [*lead_ins[:1], *healed[:1]][: len(partitions) // PARTITIONS_PER_SPARED_ONE]
 
 
 def _rank_kill(

@@ -73,7 +73,7 @@ def test_named_faults_of_an_earlier_release_keep_their_schedule_version(tmp_path
     (new,) = read_night(folder).combinations
     convert_to_release_1_2(folder)
     metadata = folder / "campaign.json"
-    metadata.write_text(re.sub(r', "schedule_version": \d', "", metadata.read_text()))
+    metadata.write_text(re.sub(r',"schedule_version":\d', "", metadata.read_text()))
     assert read_night(folder).combinations[0].combination == f"{new.combination}, schedule version 1"
 
 

@@ -60,7 +60,7 @@ def test_leaving_out_one_fault_type_does_not_change_the_others() -> None:
     assert without_pauses == tuple(fault for fault in make_schedule(7) if fault.family != "pause")
 
 
-@pytest.mark.parametrize("version, checksum", [(1, 1194514699), (2, 1904574626)])
+@pytest.mark.parametrize("version, checksum", [(1, 1194514699), (2, 945718360)])
 def test_schedules_of_a_version_never_change(version, checksum):
     names = [("partition", "kill"), ("partition", "kill", "pause"), ("kill", "power", "clock"), ("restart", "delay")]
     cases = itertools.product(range(10), names, (10, 15, 20, 30, 60))
@@ -126,7 +126,7 @@ def test_followers_are_usually_killed_during_leaders_apart():
         # Containers need up to 1.2 s to reconnect after an isolation, and the deposed leader should reconnect first.
         return has_kinds and apart.at + 1.25 * SECOND < kill.at and kill.until < apart.until + 0.4 * SECOND
 
-    assert count_runs_with(overlaps) >= 75
+    assert count_runs_with(overlaps) >= 95
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -158,10 +158,11 @@ def test_outages_of_different_fault_types_never_overlap() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_first_isolated_leader_is_not_killed_before_it_can_do_harm(seed: int) -> None:
+def test_isolated_leader_is_not_killed_before_it_can_do_harm(seed: int) -> None:
     """Guards a planted bug that needs a deposed leader, and that is missed if the isolated leader is killed."""
     faults = make_schedule(seed, ("partition", "kill", "power"))
-    first = next(each for each in faults if each.kind in {"halves", "isolate-leader"} and each.targets)
+    apart = next(each for each in faults if each.kind == "leaders-apart")
+    (first,) = (each for each in faults if each.kind == "isolate-leader" and each.until == apart.at)
     assert not [
         each for each in faults if each.family != "partition" and each.at < first.until and first.at < each.until
     ]
