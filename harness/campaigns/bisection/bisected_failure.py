@@ -27,6 +27,7 @@ class BisectedFailure:
     def __init__(self, original: Failure, *, is_exact: bool = True) -> None:
         self.failure = original
         self.is_exact = is_exact
+        self.of_good_end: set[str] = set()  # the signatures of older bugs
 
     @classmethod
     def of(cls, scenario: Scenario, cluster: str) -> BisectedFailure:
@@ -39,6 +40,17 @@ class BisectedFailure:
         """Returns how many runs have the failure, and how many lack it although nothing hid it."""
         others = [run for run in runs if not self._is_among(run.findings)]
         return len(runs) - len(others), sum(_is_complete(run) and not self._is_among(run.symptoms) for run in others)
+
+    def count_doubtful_passes(self, runs: Sequence[RunResult]) -> int:
+        """If this failure or one of a run's is undecided, such as `stale-or-lost`, the two may be the same."""
+
+        def may_be_same(seen: Failure) -> bool:
+            is_undecided = any(get_anomaly_type(each.signature).is_undecided for each in (self.failure, seen))
+            is_related = match_failure(self.failure, seen) is not Match.DIFFERENT
+            return is_undecided and is_related and seen.signature not in self.of_good_end
+
+        passes = (run for run in runs if self.count_runs([run]) == (0, 1))
+        return sum(any(may_be_same(identify(each)) for each in run.findings if each.is_store_failure) for run in passes)
 
     def find_time_ns(self, run: RunResult) -> int | None:
         """Returns when a run first showed the failure, or None if it did not."""
@@ -54,14 +66,13 @@ class BisectedFailure:
             or match_failure(self.failure, other) is Match.DIFFERENT
         ]
 
-    def adopt_related_form(self, bad_runs: Sequence[RunResult], good_runs: Sequence[RunResult]) -> bool:
+    def adopt_related_form(self, bad_runs: Sequence[RunResult]) -> bool:
         """Switches to the commonest related form that only the bad revision has. Returns whether there is one."""
-        of_good = {identify(finding).signature for run in good_runs for finding in run.findings}
         findings = (finding for run in bad_runs for finding in sort_root_causes_first(run.findings))
         forms = Counter(
             identify(each).signature for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT
         )
-        candidates = [form for form, _ in forms.most_common() if form not in of_good]
+        candidates = [form for form, _ in forms.most_common() if form not in self.of_good_end]
         if candidates:
             self.failure = Failure(candidates[0])
         return bool(candidates)

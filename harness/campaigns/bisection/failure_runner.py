@@ -81,7 +81,7 @@ class FailureRunner:
                 self._progress.print_message(search.describe_step(index, ""))
                 return
             self._built.add(index)
-        plan = recipe.make_plan(commit, is_bad_end=index == search.bad_end)
+        plan = recipe.make_plan(commit)
         number = search.run_count + 1
         seeds = tuple(range(number, number + recipe.batch_size))
         with defer_interrupts():

@@ -22,6 +22,7 @@ from splitbrain.harness.campaigns.bisection.search import (
     Probabilities,
     Search,
 )
+from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import format_count
@@ -66,17 +67,22 @@ class FailureSearch(Search):
 
     def choose_commit(self, pending: Sequence[int] = ()) -> int:
         """`pending` has the commit of each batch that is under way."""
-        good = self.commits[0]
-        if not (good.failures or good.passes or 0 in pending):
+        good, bad = self.commits[0], self.commits[-1]
+        # The first run is alone, and only a failure lets the next ones spread over the range.
+        if self.run_count and not (good.failures or good.passes or 0 in pending):
             return 0
-        if not self.commits[-1].failures:
+        if not bad.failures:
             return self.bad_end
         return self._model.choose_commit(self.commits, pending, self.batch_size)
 
     def record_runs(self, index: int, runs: Sequence[RunResult]) -> str:
         """Returns what they have shown."""
         evidence, had_bad_end_failed = self.commits[index], bool(self.commits[-1].failures)
+        if index == 0:
+            self.target.of_good_end.update(identify(finding).signature for run in runs for finding in run.findings)
         failures, passes = self.target.count_runs(runs)
+        if had_bad_end_failed:  # They would make the failure seem rare, and a rare one takes many runs to rule out.
+            passes -= self.target.count_doubtful_passes(runs)
         evidence.failures += failures
         evidence.passes += passes
         evidence.unjudged += len(runs) - failures - passes
@@ -120,7 +126,7 @@ class FailureSearch(Search):
         is_hopeless = not self.target.is_exact or self.is_failure_missing or bool(bad.skip_reason)
         if not (self._spec.may_adopt_related_form and is_hopeless and good_runs):
             return False
-        if not self.target.adopt_related_form(bad_runs, good_runs):
+        if not self.target.adopt_related_form(bad_runs):
             return False
         self.other_failures.discard(self.target.failure.signature)
         for index, runs in self._runs_of_ends.items():

@@ -5,7 +5,7 @@ Nearly all of a bisection's time is the load of its runs on real nodes, so they 
 - A run stops at its first violation. That ends once a run has had another one, which may have hidden the failure.
 - Once several replays have all failed early, the later ones are *cut* soon after that time. Most runs of a search
   pass, so this saves more than stopping. A cut can only make the failure rarer, and never makes a good commit fail.
-- Only the bad end checks the adapter, which is the same for all revisions.
+- The adapter is not checked again. It is the same for all revisions, and has already shown the failure.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ class Recipe(ABC):
         plan = self.plan
         fingerprint_code_under_test(plan.system, f"git:{commit}", plan.cluster, progress.print_message, plan.options)
 
-    def make_plan(self, commit: str, *, is_bad_end: bool) -> Plan:
-        skips_check = self.plan.skip_adapter_check or (self.plan.cluster != "sim" and not is_bad_end)
+    def make_plan(self, commit: str) -> Plan:
+        skips_check = self.plan.skip_adapter_check or self.plan.cluster != "sim"
         return replace(self.plan, build=f"git:{commit}", skip_adapter_check=skips_check)
 
     def learn(self, runs: Sequence[RunResult], target: BisectedFailure) -> None:

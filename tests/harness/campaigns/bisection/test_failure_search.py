@@ -209,6 +209,22 @@ def test_undecided_form_of_the_failure_is_no_other_violation() -> None:
     assert "stale-or-lost" in BisectedFailure(Failure("election-safety")).list_other_violations(run)
 
 
+@pytest.mark.parametrize(
+    "followed, seen, passes",
+    [
+        ("stale-or-lost", LOST, 0),
+        (LOST, "stale-or-lost", 0),
+        (LOST, "stale-read", 1),
+        ("dirty-read", "stale-or-lost", 1),
+    ],
+)
+def test_run_that_may_have_the_failure_is_no_pass(followed, seen, passes) -> None:
+    search = make_search(BisectedFailure(Failure(followed)))
+    search.record_runs(search.bad_end, [make_run(followed)])
+    search.record_runs(5, [make_run(seen)])
+    assert (search.commits[5].failures, search.commits[5].passes) == (0, passes)
+
+
 def test_every_step_names_the_suspect() -> None:
     log = MessageLog()
     search = bisect(fail_from(12), broken={"11"}, progress=log)

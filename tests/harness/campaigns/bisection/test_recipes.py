@@ -24,7 +24,7 @@ def plan_after(*runs, scenario=SCENARIO):
     recipe = RealReplays(scenario, keeps_passes=True)
     for run in runs:
         recipe.learn([run], TARGET)
-    return recipe.make_plan("abc", is_bad_end=False)
+    return recipe.make_plan("abc")
 
 
 def test_runs_stop_at_a_violation_until_another_failure_has_stopped_one():
@@ -51,10 +51,9 @@ def test_cut_keeps_the_earlier_faults_as_they_were():
     assert all(fault.until <= cut.plan.faults_end_ns for fault in cut.faults if isinstance(fault.until, int))
 
 
-def test_only_the_bad_end_checks_the_adapter():
+def test_adapter_is_not_checked_again():
     recipe = RealReplays(SCENARIO, keeps_passes=True)
-    assert not recipe.make_plan("abc", is_bad_end=True).skip_adapter_check
-    assert recipe.make_plan("abc", is_bad_end=False).skip_adapter_check
+    assert recipe.make_plan("abc").skip_adapter_check
 
 
 def test_only_runs_without_a_failure_are_deleted(tmp_path):

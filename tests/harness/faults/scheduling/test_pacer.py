@@ -71,7 +71,7 @@ def test_slow_cluster_gets_time_to_recover_between_faults(seed, seconds):
 
 def test_replay_injects_faults_at_their_actual_original_times():
     original, replay, recording = SlowElectionCluster(), SlowElectionCluster(), MemoryRecording()
-    plan = msgspec.structs.replace(TUTORIAL_PLAN, seconds=30.0, rate=15.0)
+    plan = msgspec.structs.replace(TUTORIAL_PLAN, seconds=30.0, rate=15.0, schedule_version=1)
     scenario = generate_scenario(plan)
     log = create_empty_run_log(plan, scenario.faults)
     run_all_test_phases(create_run_loop_state(plan, original, recording, log, SilentProgress()))
