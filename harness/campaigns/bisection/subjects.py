@@ -21,6 +21,7 @@ from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, cut_at_ab
 from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, read_bisections
 from splitbrain.harness.campaigns.bisection.slowdown_search import format_limits
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
+from splitbrain.harness.campaigns.compare.comparison_result import LimitStatus, check_ratio_against_limit
 from splitbrain.harness.campaigns.compare.metrics import METRICS
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, list_earlier_campaign_folders
@@ -166,11 +167,12 @@ class SubjectFinder:
             )
             try:
                 previous = self._find_previous_subject(trigger)
-                if previous and not self._cut_at_absence(previous, trigger, tonight):
+                since_absence = self._cut_at_absence(previous, trigger, tonight) if previous else []
+                if previous and not since_absence:
                     return previous
                 runs, earlier = self._count_builds(bucket.cell, trigger, history, tonight)
                 if previous and previous.cell == bucket.cell:  # The nights before had another bug.
-                    earlier = iter(self._cut_at_absence(previous, trigger, tonight))
+                    earlier = iter(since_absence)
                 good_end = find_good_end(runs, earlier, trigger.status)
                 if good_end is None:
                     raise UsageError(NO_GOOD_BUILD_REASON)
@@ -271,14 +273,13 @@ class SubjectFinder:
 
 def select_exceeded_limits(comparison: ComparedBuilds) -> dict[str, float]:
     """Leaves out the limits that are only undecided."""
-    limits, exceeded = parse_performance_limits(comparison.limit), {}
-    for metric in METRICS:
-        ratio = comparison.ratios.get(metric.key)
-        if metric.key in limits and ratio and ratio.low and ratio.high:
-            best_case = 1 / ratio.high if metric.more_is_better else ratio.low
-            if best_case > 1 + limits[metric.key]:
-                exceeded[metric.key] = limits[metric.key]
-    return exceeded
+    limits, ratios = parse_performance_limits(comparison.limit), comparison.ratios
+    return {
+        metric.key: limits[metric.key]
+        for metric in METRICS
+        if metric.key in limits and metric.key in ratios
+        if check_ratio_against_limit(metric, ratios[metric.key], limits[metric.key]) == LimitStatus.EXCEEDED
+    }
 
 
 def _choose_source(bucket: FailureBucket) -> str:

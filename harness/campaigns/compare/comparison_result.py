@@ -256,14 +256,14 @@ def check_performance_limits(
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:
-            statuses[metric.name] = _check_ratio_against_limit(metric, ratios[metric.key], limits[metric.key])
+            statuses[metric.name] = check_ratio_against_limit(metric, ratios[metric.key], limits[metric.key])
     if limits and b.unavailable_count > a.unavailable_count:
         p_value = fisher_exact_p_value((a.unavailable_count, b.unavailable_count), (a.run_count, b.run_count))
         statuses[AVAILABLE_RUNS] = LimitStatus.EXCEEDED if p_value < SIGNIFICANCE_LEVEL else LimitStatus.UNDECIDED
     return statuses
 
 
-def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: float) -> LimitStatus:
+def check_ratio_against_limit(metric: ComparisonMetric, ratio: Estimate, limit: float) -> LimitStatus:
     if ratio.low is None or ratio.high is None:
         return LimitStatus.UNDECIDED
     # `ratio` is the tested build's value divided by the baseline's. For latency, a higher ratio is worse. For
