@@ -313,7 +313,9 @@ def _print_campaign_failures(
         console.print(f"[red]compared[/]  {escape(comparison)}")
     for bisection in bisections:
         if not any(bisection.signature in group.all_signatures for group in groups):
-            print_lines_with_label("bisected", f"{bisection.name}: {bisection.describe()}")
+            print_lines_with_label(
+                "bisected", *filter(None, [f"{bisection.name}: {bisection.describe()}", bisection.command])
+            )
     if not groups and not summary.failed_comparisons:
         message = f"{summary.folder}: nothing failed"
         if summary.runs_without_result:
@@ -332,7 +334,7 @@ def _print_campaign_failures(
         for group in change.groups:
             _print_group(group, folder, find_bisection(group, bisections))
     for group in known:
-        _print_group(group, folder, None)
+        _print_group(group, folder, find_bisection(group, bisections))
 
 
 def _print_group(group: GroupSummary, folder: Path, bisection: Bisection | None) -> None:

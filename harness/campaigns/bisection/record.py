@@ -71,7 +71,9 @@ class Bisection(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        return self.signature or f"the slowdown beyond {self.limit}"
+        if self.limit:  # An answer names the limit itself.
+            return "the slowdown" if self.state == BisectionState.FOUND else f"the slowdown beyond {self.limit}"
+        return self.signature
 
     @property
     def culprit(self) -> Suspect | None:

@@ -1,7 +1,7 @@
 """Decides what a night bisects, and between which commits. Nothing here runs or writes anything.
 
 A *subject* is a failure that is new, back or risen, a slowdown beyond a limit, or a bisection that an earlier night has
-left unfinished. A failure stays new until it is marked, so its answer is carried from night to night. It is bisected
+left unfinished. An answer is carried from night to night, also once the failure is marked as known. It is bisected
 again only if it has clearly been gone since, if it is now back or risen, or if its commits have left the branch.
 """
 
@@ -58,7 +58,7 @@ class Subject(NamedTuple):
 
 
 class Trigger(NamedTuple):
-    """A group of failures that fails the night."""
+    """A group of failures that fails the night, or a known one that may have an earlier answer."""
 
     status: GroupStatus
     signatures: list[str]
@@ -71,9 +71,9 @@ def list_triggers(results: CampaignResults, known: Sequence[KnownFailure]) -> li
     for group in results.group_failures():
         status, best = group.status, group.best_bucket
         buckets = [bucket for bucket in group.buckets if bucket.status == status]
-        if status == GroupStatus.KNOWN:
-            status = GroupStatus.RISEN
-            buckets = [bucket for bucket in buckets if any(each.find_entries(risen) for each in bucket.examples)]
+        risen_buckets = [bucket for bucket in buckets if any(each.find_entries(risen) for each in bucket.examples)]
+        if status == GroupStatus.KNOWN and risen_buckets:
+            status, buckets = GroupStatus.RISEN, risen_buckets
         if buckets:
             buckets.sort(key=lambda bucket: (bucket is not best, -bucket.runs))
             triggers.append(Trigger(status, group.signatures, buckets))
@@ -153,6 +153,12 @@ class SubjectFinder:
 
     def _find_failure_subject(self, trigger: Trigger, tonight: Sequence[CombinationRuns]) -> Subject | None:
         """Takes the first combination in which the failure can be bisected."""
+        previous = self._find_previous_subject(trigger)
+        since_absence = self._cut_at_absence(previous, trigger, tonight) if previous else []
+        if previous and not since_absence:
+            return previous
+        if trigger.status == GroupStatus.KNOWN:
+            return None
         impossible = None
         for bucket in trigger.buckets:
             history = self.open_history(self._metadata.cells[bucket.cell])
@@ -166,10 +172,6 @@ class SubjectFinder:
                 is_unexplained=bucket.is_unexplained,
             )
             try:
-                previous = self._find_previous_subject(trigger)
-                since_absence = self._cut_at_absence(previous, trigger, tonight) if previous else []
-                if previous and not since_absence:
-                    return previous
                 runs, earlier = self._count_builds(bucket.cell, trigger, history, tonight)
                 if previous and previous.cell == bucket.cell:  # The nights before had another bug.
                     earlier = iter(since_absence)
@@ -188,7 +190,11 @@ class SubjectFinder:
     def _find_previous_subject(self, trigger: Trigger) -> Subject | None:
         for subject, _ in self._earlier:
             bisection = subject.bisection
-            if bisection.signature in trigger.signatures and trigger.status in {bisection.status, GroupStatus.NEW}:
+            if trigger.status == GroupStatus.KNOWN:
+                fits = bisection.state == BisectionState.FOUND
+            else:
+                fits = trigger.status in {bisection.status, GroupStatus.NEW}
+            if fits and bisection.signature in trigger.signatures:
                 return subject
         return None
 
@@ -200,7 +206,7 @@ class SubjectFinder:
         assert history is not None
         try:
             runs, earlier = self._count_builds(previous.cell, trigger, history, tonight)
-        except UsageError:
+        except (UsageError, ClusterError):
             return []
         since = takewhile(lambda each: history.is_ancestor(bisection.bad, each.commit), earlier)
         return cut_at_absence(runs, list(since), trigger.status, bisection.rate)

@@ -118,22 +118,17 @@ def _decide_outcome_and_lines(
     differing = [metric for metric in METRICS if ratios[metric.key].differs]
     differing.sort(key=lambda metric: metric.key != PRIMARY_METRIC)
     about_limits = describe_limits(ratios, limits, limit_statuses) if limits else None
-    if safety != Outcome.PASS:
-        headlines = [headline, about_limits]
-    elif outcome != Outcome.PASS:
-        headlines = [about_limits, headline]
-    else:
-        headlines = [headline or _compare_violations(pairs), about_limits]
-    return outcome, [
-        *([line for line in headlines if line] or [describe_speed(ratios)]),
-        _describe_violation_counts(a, b),
-        *_describe_failures(a, b),
-        *_describe_repeats(b),
-        *details,
+    failures = [_describe_violation_counts(a, b), *_describe_failures(a, b), *_describe_repeats(b), *details]
+    figures = [
         *_describe_metric_differences(a, b, ratios, differing),
         *_describe_limit_statuses(limit_statuses, limits),
         *_describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference),
     ]
+    if safety == Outcome.PASS and outcome != Outcome.PASS:  # Only a limit has decided.
+        return outcome, list(filter(None, [about_limits, *figures, headline, *failures]))
+    if outcome == Outcome.PASS:
+        headline = headline or _compare_violations(pairs)
+    return outcome, [*(list(filter(None, [headline, about_limits])) or [describe_speed(ratios)]), *failures, *figures]
 
 
 def _judge_violations(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]]:

@@ -37,6 +37,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
     tallies = report.results.tallies
     counts = {outcome: sum(tally.outcomes[outcome] for tally in tallies) for outcome in Outcome}
     coverage_maps = sum_fault_coverage_by_store(report.results)
+    bisections = read_bisections(report.folder)
     return render_markdown_document(
         "summary.markdown",
         campaign=report,
@@ -45,7 +46,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         picture=_format_picture_of_example(night),
         untested=list_untested(report),
         unseen_situations=list_unseen_situations(report),
-        bisections={group.id: change.bisection for change in night.changes for group in change.groups},
+        bisections={group.id: find_bisection(group, bisections) for group in groups},
         outcome_counts=", ".join(f"{count:,} {outcome}" for outcome, count in counts.items() if count) or "none",
         run_seconds=sum(tally.wall_seconds for tally in tallies),
         scope_notes=describe_how_much_was_tested(report),

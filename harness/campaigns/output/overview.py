@@ -82,7 +82,7 @@ def build_night_overview(report: CampaignReport, groups: Sequence[GroupSummary])
     bisections = read_bisections(report.folder)
     changes = list_changes([group for group in groups if group.status != GroupStatus.KNOWN], bisections)
     comparisons = list(_pair_comparisons(report, bisections))
-    shown = [find_bisection(group, bisections) for change in changes for group in change.groups]
+    shown = [find_bisection(group, bisections) for group in groups]
     shown += (each.bisection for each in comparisons)
     counts = _count_findings(report, groups, changes)
     example, compared = None, _find_leading_comparison(changes, comparisons)

@@ -195,14 +195,21 @@ def test_build_that_hangs_does_not_hold_up_the_night(project, monkeypatch):
 
 def test_failure_that_is_back_is_bisected_again_and_a_known_one_is_not(project):
     project.play(0)
-    project.play(7, 4)
+    answers = project.play(7, 4)
     project.mark("known")
-    assert project.play(8, 4) == []
+    assert (project.play(8, 4), project.bisected) == (answers, [])
+    assert "Change 6" in (project.report.folder / "summary.md").read_text().partition("## Failures")[2]
     project.mark("fixed")
     project.play(9)
     project.first_bad = 11
     bisections = project.play(12, 4)
     assert (bisections[0].status, project.find_culprit(bisections)) == (GroupStatus.BACK, 11)
+
+
+def test_failure_that_was_known_from_the_start_is_not_bisected(project):
+    project.play(0)
+    project.mark("known")
+    assert project.play(8, 4) == []
 
 
 def test_risen_failure_is_bisected_with_fresh_seeds(project, monkeypatch):

@@ -276,6 +276,9 @@ class TestHeadline:
         comparison = compare_measured_runs(runs_a, runs_b, **limits)
         assert (comparison.verdict, comparison.lines[0]) == (verdict, headline)
 
+    def test_figures_follow_the_headline_of_a_slowdown(self):
+        assert compare_measured_runs(*make_runs_with_slowdown(1.41), p50=0.1).lines[1].startswith("latency p50 is 1.41")
+
     def test_violation_comes_before_a_slowdown(self):
         runs_a, runs_b = make_runs_with_slowdown(1.41)
         runs_b[0] = replace(runs_b[0], record=make_measured_run(STALE, seed=runs_b[0].record.seed).record)
