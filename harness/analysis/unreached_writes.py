@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from splitbrain.harness.faults.storage.write_faults import NO_WRITE_SEEN, WriteFaultEvidence, is_write_fault
+from splitbrain.harness.faults.storage.write_faults import WriteFaultEvidence, explain_no_error, is_write_fault
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
@@ -19,8 +19,8 @@ def describe_unreached_writes(log: RunLog) -> Iterator[str]:
     ]
     counts = [each for record in records for each in record.writes.values()]
     if counts and not any(each.first_call for each in counts):
-        yield f"not tested: write errors, since {NO_WRITE_SEEN}"
+        yield f"not tested: write errors, since {explain_no_error(counts)}"
+    elif any(each.missed_aio or (each.undelivered_aio and not each.failed_aio) for each in counts):
+        yield "not tested: errors of some writes through Linux AIO, which could not be delivered"
     if paths := sorted({path for record in records for path in record.mapped_files}):
         yield f"not tested: errors of writes through mmap, which the store uses for {join_with_and(paths)}"
-    if any(each.missed_aio for each in counts) and not any(each.failed_aio for each in counts):
-        yield "not tested: errors of writes through Linux AIO, whose completions were out of Splitbrain's reach"

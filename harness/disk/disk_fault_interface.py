@@ -43,6 +43,7 @@ class WriteCounts(msgspec.Struct, omit_defaults=True):
     short: int = 0
     failed_aio: int = 0  # of the failed ones
     missed_aio: int = 0  # writes that could not be failed
+    undelivered_aio: int = 0  # writes that did not run, and whose errors the node has not collected
     later: int = 0  # since `end_write_errors`
 
 

@@ -99,7 +99,7 @@ class NodeDisk:
         self._activity = FileActivity()
         self._namer = CrashPointNamer(data_folder)
         self._trap = CrashTrap(self._namer, self._handle_untrapped_call)
-        self._aio = AioCompletions()
+        self._aio = AioCompletions(loop)
         self._write_errors: WriteErrors | None = None
 
     def attach_launcher(
@@ -179,7 +179,7 @@ class NodeDisk:
     def _try_fail_write(self, listener: SeccompListener, call: SystemCall) -> bool:
         try:
             if call.name in AIO_COMPLETION_SYSCALLS:
-                return self._aio.try_deliver_events(listener, call)
+                return self._aio.try_take_call(listener, call)
             return self._write_errors is not None and self._write_errors.try_fail_call(listener, call)
         except (OSError, OverflowError, struct.error):
             return False  # The caller has died, or the kernel will reject the call.
@@ -331,6 +331,7 @@ class NodeDisk:
             self._write_errors.error = 0
 
     def forget_write_errors(self) -> None:
+        self.end_write_errors()
         self._write_errors = None
 
     def write_counts(self) -> WriteCounts:

@@ -138,15 +138,20 @@ class WriteErrors:
         if not points or not self.error or self._has_room():
             return False
         # The kernel cannot be made to run only a part of a batch.
-        if len(points) < call.arguments[1] or not self._aio.try_fail_writes(
-            listener, call, writes, self.error, self._delay
-        ):
-            self.counts.missed_aio += len(points)
-            return False
-        for point in points:
-            self._count_failure(point)
-        self.counts.failed_aio += len(points)
-        return True
+        if len(points) == call.arguments[1] and self._aio.is_suitable(call):
+            if not self._aio.prepare_failure(call, lambda: bool(self.error)):
+                return False
+            on_delivery = partial(self._count_aio_delivery, points[0])
+            if self._aio.try_fail_writes(listener, call, writes, self.error, self._delay, on_delivery):
+                self.counts.undelivered_aio += len(points)
+                return True
+        self.counts.missed_aio += len(points)
+        return False
+
+    def _count_aio_delivery(self, point: str) -> None:
+        self._count_failure(point)
+        self.counts.failed_aio += 1
+        self.counts.undelivered_aio -= 1
 
 
 def _read_start_of_data(listener: SeccompListener, call: SystemCall, max_bytes: int) -> bytes:

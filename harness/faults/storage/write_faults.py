@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from random import Random
 
@@ -43,6 +43,7 @@ WRITE_FAULT_KINDS = tuple(WRITE_FAULT_SUMMARIES)
 WRITE_FAULT_VARIANTS = tuple(f"{kind}-{target}" for kind in WRITE_FAULT_KINDS for target in ("leader", "one", "all"))
 WRITE_FAULT_MECHANISM = "writes return an error"
 NO_WRITE_SEEN = "no write to the data folder was within reach during the fault"
+NO_AIO_ERROR_ARRIVED = "the store writes through Linux AIO, and no error could be delivered to it"
 
 ERROR_DURATIONS_MS = (20, 200, 600)  # from the first error
 # How long a write takes to fail. Meanwhile, peers may acknowledge the same data, and later writes may queue up.
@@ -73,6 +74,10 @@ def sample_write_fault(variant: str, rng: Random) -> SampledFault:
     return SampledFault(kind, (target,), {"errors_ns": duration_ms * MILLISECOND, "slow_ns": delay_ms * MILLISECOND})
 
 
+def explain_no_error(counts: Iterable[WriteCounts]) -> str:
+    return NO_AIO_ERROR_ARRIVED if any(each.missed_aio or each.undelivered_aio for each in counts) else NO_WRITE_SEEN
+
+
 def run_write_fault(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     _WriteFault(lifecycle, ctx, [ctx.nodes[name] for name in targets.nodes]).run()
 
@@ -99,7 +104,7 @@ class _WriteFault:
             if has_effect:
                 self._lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **evidence)
             elif not is_too_late:
-                self._lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=NO_WRITE_SEEN, **evidence)
+                self._lifecycle.report_phase(FaultPhase.NO_EFFECT, reason=explain_no_error(counts.values()), **evidence)
         if is_too_late:
             self._lifecycle.report_phase(
                 FaultPhase.NOT_REACHED, reason="the load ended before a write failed", **evidence
@@ -144,7 +149,9 @@ class _WriteFault:
         return all(min(counts.later, updates) >= LATER_WRITES for counts in living)
 
     def _restart_affected_nodes(self) -> None:
-        affected = self._count_affected_writes()
+        counts = {node.name: self._ctx.disks.write_counts(node.name) for node in self._nodes}
+        # A node whose error did not arrive would wait for that write for ever.
+        affected = {name for name, each in counts.items() if each.first_call or each.undelivered_aio}
         self._kill([node for node in self._nodes if node.name in affected])
         for node in self._nodes:
             self._ctx.disks.forget_write_errors(node.name)

@@ -8,12 +8,14 @@ import sys
 
 import pytest
 
+from splitbrain.harness.disk.disk_fault_interface import WriteCounts
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES, choose_short_length
+from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 
 # Evaluates each line from a socket, and responds with the result or a negative errno.
 SCRIPT = """
-import ctypes, os, struct, sys
+import ctypes, os, queue, struct, sys, threading
 SETUP, SUBMIT, GETEVENTS = {"x86_64": (206, 209, 208), "aarch64": (0, 2, 4)}[os.uname().machine]
 buffers, context, eventfd = [], ctypes.c_ulong(), os.eventfd(0)
 fd = os.open("log", os.O_RDWR | os.O_CREAT)
@@ -25,16 +27,34 @@ def allocate(content):
     buffers.append(ctypes.create_string_buffer(content))
     return ctypes.addressof(buffers[-1])
 
-def write_with_aio(data, timeout=0):
-    iocb = allocate(struct.pack("=QIIHhIQQQQII", 77, 0, 0, 1, 0, fd, allocate(data), len(data), 0, 0, 1, eventfd))
+def submit(data, to=fd, context=context):
+    iocb = allocate(struct.pack("=QIIHhIQQQQII", 77, 0, 0, 1, 0, to, allocate(data), len(data), 0, 0, 1, eventfd))
     assert syscall(SUBMIT, context.value, 1, allocate(struct.pack("=Q", iocb))) == 1
     assert os.eventfd_read(eventfd) == 1
-    assert syscall(GETEVENTS, context.value, 1, 1, allocate(bytes(32)), timeout) == 1
-    *request, result = struct.unpack_from("=QQq", buffers[-1])
+    return iocb
+
+def collect(timeout=0):
+    event = ctypes.create_string_buffer(32)
+    count = syscall(GETEVENTS, context.value, 1, 1, ctypes.addressof(event), timeout)
+    return struct.unpack_from("=QQq", event) if count == 1 else count
+
+def write_with_aio(data, timeout=0):
+    iocb = submit(data)
+    *request, result = collect(timeout)
     assert request == [77, iocb]
     return result
 
+def collect_forever():
+    while True:
+        results.put(collect()[2])
+
+def is_collector_blocked():
+    return open(f"/proc/self/task/{collector.native_id}/syscall").read().startswith(f"{GETEVENTS} ")
+
+results, collector = queue.Queue(), threading.Thread(target=collect_forever, daemon=True)
+other_context = ctypes.c_ulong()
 syscall(SETUP, 1, ctypes.addressof(context))
+syscall(SETUP, 1, ctypes.addressof(other_context))
 for line in open(int(sys.argv[1])):
     try:
         print(eval(line), flush=True)
@@ -103,6 +123,50 @@ def test_aio_of_a_program_that_polls_is_counted_as_missed(disks, evaluate):
     disks.begin_write_errors("n1", errno.EIO, 0)
     assert evaluate("write_with_aio(b'two')") == 3
     assert disks.write_counts("n1").missed_aio == 1
+
+
+def test_aio_error_reaches_a_thread_that_already_waits(disks, evaluate):
+    def write(arguments):
+        wait_until(lambda: evaluate("is_collector_blocked()"))
+        evaluate("os.fsync(fd)")  # The daemon has now seen the collector's call too.
+        return evaluate(f"submit({arguments}) and results.get(timeout={TIMEOUT_SECONDS})")
+
+    evaluate("collector.start()")
+    assert write("b'one'") == 3
+    wait_until(lambda: evaluate("is_collector_blocked()"))
+    evaluate("os.fsync(fd)")
+    disks.begin_write_errors("n1", errno.EIO, 0.01)
+    assert write("b'two'") in {3, -errno.EIO}  # It may be needed to wake the thread.
+    assert write("b'three'") == -errno.EIO
+    assert write("b'four', os.open('../outside', os.O_WRONLY | os.O_CREAT)") == 4
+    assert write("b'three'") == -errno.EIO
+    disks.end_write_errors("n1")
+    assert write("b'five'") == 4
+    counts = disks.write_counts("n1")
+    assert (counts.missed_aio, counts.undelivered_aio) == (0, 0)
+
+
+def test_held_call_keeps_its_timeout(disks, evaluate):
+    assert evaluate("write_with_aio(b'one')") == 3
+    disks.begin_write_errors("n1", errno.EIO, 0)
+    assert evaluate("write_with_aio(b'two')") == -errno.EIO
+    assert evaluate("collect(allocate(struct.pack('=qq', 0, 20_000_000)))") == 0
+
+
+def test_aio_error_counts_only_once_it_is_collected(disks, evaluate):
+    assert evaluate("write_with_aio(b'one')") == 3
+    disks.begin_write_errors("n1", errno.EIO, 0)
+    evaluate("submit(b'two')")
+    assert disks.write_counts("n1") == WriteCounts(undelivered_aio=1)
+    assert evaluate("collect()[2]") == -errno.EIO
+    assert disks.write_counts("n1") == WriteCounts("write log", failed=1, failed_aio=1)
+
+
+def test_aio_in_a_context_that_nobody_waits_for_is_counted_as_missed(disks, evaluate):
+    assert evaluate("write_with_aio(b'one')") == 3
+    disks.begin_write_errors("n1", errno.EIO, 0)
+    assert evaluate("submit(b'two', context=other_context) and os.pread(fd, 99, 0)") == b"two"
+    assert disks.write_counts("n1") == WriteCounts(missed_aio=1)
 
 
 def test_expected_errors_do_not_turn_writes_into_syncs(disks, evaluate):

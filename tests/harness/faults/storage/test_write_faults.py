@@ -18,7 +18,7 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import can_faults_overlap
-from splitbrain.harness.faults.storage.write_faults import is_write_fault
+from splitbrain.harness.faults.storage.write_faults import NO_AIO_ERROR_ARRIVED, is_write_fault
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import prepare_plan_adapter, run_plan
@@ -28,7 +28,7 @@ from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
-from tests.support.harness import short_write_store
+from tests.support.harness import aio_store, short_write_store
 from tests.support.sampling import tiered_params
 
 OUTCOMES = {
@@ -64,6 +64,46 @@ def test_store_is_judged_by_what_it_does_after_a_short_write(tmp_path, splitbrai
     outcome, text = OUTCOMES[after_error]
     assert result.outcome == outcome, result.reasons
     assert text in " ".join(splitbrain("show", str(result.run)).stdout.split())
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.parametrize("collector", ["inline", "thread", "ring", "ring-later"])
+def test_store_that_ignores_errors_of_aio_is_caught_or_the_run_says_that_none_arrived(tmp_path, collector):
+    plan = Plan(
+        system=aio_store.__file__,
+        options=(f"collector={collector}",),
+        nodes=1,
+        workloads=("append",),
+        faults=("disk",),
+        scheduled_faults=(replace(build_fault(["n1"]), kind="failing-writes"),),
+        seconds=15.0,
+        rate=50.0,
+        skip_adapter_check=True,
+        out=str(tmp_path),
+    )
+    result = run_plan(plan, SilentProgress(), report=False)
+    if collector.startswith("ring"):
+        assert (result.outcome, any(each.is_failure for each in result.findings)) == ("inconclusive", False)
+        assert NO_AIO_ERROR_ARRIVED in " ".join([*result.reasons, *result.caveats])
+    else:
+        assert result.outcome == "violation", result.reasons
+
+
+@pytest.mark.parametrize(
+    "counts, has_caveat",
+    [
+        ({}, False),
+        ({"failed_aio": 1, "undelivered_aio": 1}, False),
+        ({"undelivered_aio": 1}, True),
+        ({"failed_aio": 1, "missed_aio": 1}, True),
+    ],
+)
+def test_pass_says_if_errors_of_aio_did_not_arrive(counts, has_caveat):
+    log = create_empty_run_log(Plan(nodes=1), (build_fault(["n1"]),))
+    evidence = {"writes": {"n1": {"first_call": "write log", **counts}}}
+    log.faults.steps.append(FaultProgress("disk-1", FaultPhase.TOOK_EFFECT, SECOND, {}, evidence))
+    assert any("Linux AIO" in caveat for caveat in list_caveats(log, {})) == has_caveat
 
 
 @pytest.mark.slow
