@@ -3,6 +3,9 @@
 No protocol is parsed. The client is the side that has opened a connection. A request is what it sends until the server
 sends something, which is the response. A fault only withholds, delays or resets: it never changes or repeats data.
 
+*Late data* is like a late request, but between peers, whose messages need be no requests. The side that sends the data
+counts as the client, whoever has opened the connection. Each connection is hit once, and those that replace it are not.
+
 The packet fault daemon, the proxy and the simulator share this logic, and supply the clock and the connections. That
 daemon must start quickly, so this module imports little.
 """
@@ -20,6 +23,8 @@ LATENCY_SAMPLES = 32
 TRANSFER_SECONDS = 0.03
 # How often the client of a lost response is left waiting, so that it may time out. The others are reset soon.
 SILENCE_PROBABILITY = 0.15
+LATE_DATA = "late-data"  # a kind that only a compound fault uses
+MIN_MESSAGES_BEFORE_LATE_DATA = 4
 
 Action = Callable[[], object]
 
@@ -68,6 +73,10 @@ class RequestFault:
         self.pending_actions: dict[FaultyConnection, Action] = {}
         self._is_stopped = False
 
+    @property
+    def ignores_opener(self) -> bool:
+        return self.settings.kind == LATE_DATA
+
     def read_counts(self) -> dict[str, int]:
         return {"requests": self.request_count, "hit": self.hit_count}
 
@@ -81,6 +90,8 @@ class RequestFault:
     def draw_hold_seconds(self) -> float:
         if self._is_stopped:
             return 0.0
+        if self.settings.kind == LATE_DATA:  # The script chooses the moment, by stopping the fault.
+            return self.settings.hold_seconds
         return self.rng.uniform(0.0, self.settings.hold_seconds)
 
     def draw_working_seconds(self) -> float:
@@ -125,6 +136,8 @@ class FaultyConnection:
         self._state = _State.FORWARDING
         self._request_time: float | None = None  # None while no request awaits its response
         self._held: list[Message] = []
+        self._is_older_than_hits = not fault.hit_count
+        self._sent_count = self._sent_bytes = 0
 
     @property
     def is_reset(self) -> bool:
@@ -135,7 +148,7 @@ class FaultyConnection:
         return self._state is _State.HOLDING_RESPONSE
 
     def handle_client_message(self, message: Message) -> None:
-        if message.size_bytes and self._request_time is None and self._state is _State.FORWARDING:
+        if message.size_bytes and self._state is _State.FORWARDING and self._begins_request(message):
             self._request_time = self._fault.now()
             self._fault.request_count += 1
             if self._fault.should_hit():
@@ -154,6 +167,15 @@ class FaultyConnection:
         elif self._state in {_State.FORWARDING, _State.RACING_RESPONSE, _State.AWAITING_RESPONSE}:
             message.deliver()
 
+    def _begins_request(self, message: Message) -> bool:
+        if self._fault.settings.kind != LATE_DATA:
+            return self._request_time is None
+        self._sent_count += 1
+        self._sent_bytes += message.size_bytes
+        # A message below the mean size is probably a heartbeat.
+        is_large = message.size_bytes * self._sent_count >= self._sent_bytes
+        return self._is_older_than_hits and self._sent_count > MIN_MESSAGES_BEFORE_LATE_DATA and is_large
+
     def _hit_request(self, message: Message) -> None:
         fault = self._fault
         match fault.settings.kind:
@@ -161,7 +183,7 @@ class FaultyConnection:
                 self._wait(_State.RACING_RESPONSE, fault.draw_working_seconds(), self._count_hit_and_reset)
             case RequestFaultKind.LOST_RESPONSE:
                 self._wait(_State.AWAITING_RESPONSE, fault.settings.hold_seconds, self._resume_forwarding)
-            case RequestFaultKind.LATE:
+            case kind if kind in {RequestFaultKind.LATE, LATE_DATA}:
                 self._wait(_State.HOLDING_REQUEST, TRANSFER_SECONDS, self._make_client_give_up)
             case RequestFaultKind.TRUNCATED if message.size_bytes > 1:
                 message.deliver_prefix(fault.rng.randrange(1, message.size_bytes))

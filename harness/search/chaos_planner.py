@@ -57,7 +57,7 @@ from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFault
 from splitbrain.harness.util.units import SECOND
 
 # Raise it when a change makes chaos hit bugs at other rates. Marks then learn their usual rates again.
-PLANNER_VERSION = 3
+PLANNER_VERSION = 4
 MIXTURE = "mixture"
 WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).

@@ -48,6 +48,7 @@ CONDITIONS_BY_EFFECT = {
 # Several types have these effects. In a crash or a compound fault, they come from the following ones.
 SCRIPTED_TYPES_BY_EFFECT = {
     Effect.BAD_LINKS: {"delay", "clog"},
+    Effect.BAD_REQUESTS: {"request"},
     Effect.SLOWDOWN: {"stall"},
     Effect.ADMIN: {"maintenance", "members", "transfer"},
 }

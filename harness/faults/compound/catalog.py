@@ -46,7 +46,9 @@ DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items
 # These types need adapter methods.
 OPERATOR_TYPES = frozenset({"members", "transfer"})
 # The plain name `compound` lacks these moves, so that seeds keep their faults.
-EXTRA_COMPOUND_FAULTS = tuple(move.name for move in (*operator_scenarios.MOVES, *sick_leader_scenarios.MOVES))
+EXTRA_COMPOUND_FAULTS = tuple(
+    move.name for move in (*operator_scenarios.MOVES, *sick_leader_scenarios.MOVES, leader_election_scenarios.LATE_DATA)
+)
 BASIC_COMPOUND_FAULTS = tuple(name for name in DEFAULT_COMPOUND_FAULTS if name not in EXTRA_COMPOUND_FAULTS)
 
 MAX_SEED = 2**31

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
+
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.real import get_real_node_controller
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
     DELAY_STEP_SHARE,
     SLOW_LINK_SHARE,
+    UPDATE_TIMEOUT_SECONDS,
     ActiveInjection,
     Script,
+    ScriptAbortedError,
 )
+from splitbrain.harness.faults.step import Effect
 
 HANDOVER_ROUNDS = 3
 # The number of attempts to get a lagging follower elected. An attempt can miss, because another node may happen to
@@ -17,6 +24,7 @@ LAGGING_ROUNDS = 2
 # The number of updates that a multi-step fault waits for at a point where a buggy store could lose data. If a store
 # loses that many updates, a later read almost certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
+RESET_POLL_SECONDS = 0.02
 
 
 async def isolate_each_new_leader(script: Script) -> None:
@@ -83,18 +91,46 @@ async def favor_lagging_follower_in_election(script: Script) -> None:
 
 
 async def deliver_stale_connection_after_failover(script: Script) -> None:
-    """Stalls one connection from the leader to a follower, and delivers its old requests much later.
+    """Stalls one connection from the leader to a follower. That needs a leader which then opens another."""
+    await _deliver_old_requests(script, _hold_connection)
+
+
+async def deliver_data_of_reset_connections(script: Script) -> None:
+    """Resets the leader's connections to a follower with data in flight, as a firewall that loses its state can."""
+    await _deliver_old_requests(script, _reset_and_hold_data)
+
+
+async def _hold_connection(script: Script, leader: str, follower: str) -> ActiveInjection:
+    return script.hold_connection(leader, follower)
+
+
+async def _reset_and_hold_data(script: Script, leader: str, follower: str) -> ActiveInjection:
+    controls, data = get_real_node_controller(script), f"data from {leader} to {follower}"
+    since_ns, injection = controls.steps.now_ns(), controls.reset_and_hold_data((leader, follower))
+    active = script.track(injection, f"began to intercept {data}", f"released the intercepted {data}")
+    if not await script.wait_until(injection.verify, UPDATE_TIMEOUT_SECONDS * controls.time_scale, RESET_POLL_SECONDS):
+        script.record_line(f"no TCP connection carried enough {data}")
+        raise ScriptAbortedError
+    text = f"{data} was held back, and its connection was reset"
+    step = controls.steps.begin(Effect.BAD_REQUESTS, [follower], text, links=[(leader, follower)], since_ns=since_ns)
+    active.injection = injection.after_undo(partial(controls.steps.end, step))
+    script.record_line(f"reset a connection at {leader}, and held back its last {data}")
+    return active
+
+
+async def _deliver_old_requests(script: Script, hold: Callable[[Script, str, str], Awaitable[ActiveInjection]]) -> None:
+    """Holds back requests from the leader to a follower, and delivers them after newer ones, once the leader is gone.
 
     A buggy follower then obeys an old request, and deletes newer entries that it has already acknowledged.
     """
     leader = await script.wait_for_stable_leader()
     lagging_nodes = script.largest_minority(leader)
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
-    held_connection = script.hold_connection(leader, follower)
+    held_connection = await hold(script, leader, follower)
     await script.wait_for_updates()
-    # One TCP connection from the leader to `follower` is now stalled. The next step needs newer requests to have
-    # reached `follower` on another connection. To detect that, isolate `lagging_nodes`, so that the leader cannot
-    # commit without `follower`. Any new commit then proves that newer requests have arrived.
+    # The next step needs newer requests to have reached `follower` on another connection. To detect that, isolate
+    # `lagging_nodes`, so that the leader cannot commit without `follower`. Any new commit then proves that newer
+    # requests have arrived.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)
@@ -138,8 +174,16 @@ PROMOTION = CompoundFault(
     fault_types=frozenset({"partition"}),
     opt_in=True,
 )
+LATE_DATA = CompoundFault(
+    name="late-data",
+    summary="a connection of the leader is reset, and its last data is delivered when the leader is gone",
+    run=deliver_data_of_reset_connections,
+    fault_types=frozenset({"partition", "request", "pause"}),
+    simulated_run=deliver_stale_connection_after_failover,
+)
 MOVES = (
     PROMOTION,
+    LATE_DATA,
     CompoundFault(
         name="handover",
         summary="each new leader is cut off at once, and its predecessor comes back",

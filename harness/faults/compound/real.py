@@ -16,8 +16,12 @@ from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE, WAITS
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
-from splitbrain.harness.faults.network.packets import add_impairment_or_roll_back
+from splitbrain.harness.faults.network.packets import (
+    add_impairment_or_roll_back,
+    require_network_supporting_packet_faults,
+)
 from splitbrain.harness.faults.network.partition import select_initially_reachable_pairs
+from splitbrain.harness.faults.network.request import explain_why_request_faults_are_unsupported, release_held_data
 from splitbrain.harness.faults.process.clock import FROZEN_RATE_PPM, call_on_each_process_clock
 from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, kill_and_record_nodes
 from splitbrain.harness.faults.step import Effect
@@ -25,6 +29,7 @@ from splitbrain.harness.faults.storage.data_loss_limit import ONLY_ONE_DAMAGED_N
 from splitbrain.harness.faults.storage.power import mark_all_data_durable
 from splitbrain.harness.faults.storage.records import PowerCutParameters
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
+from splitbrain.harness.net.request_faults import LATE_DATA, RequestFaultSettings
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, CLOCK_REALTIME, ProcessClocks
 from splitbrain.harness.util.errors import HostError
@@ -96,6 +101,14 @@ class RealControls:
         # Other network faults are verified by sending a probe over the link, but this one cannot be. It stalls only one
         # of the store's TCP connections, so a probe would get through.
         return Injection("held connection", undo, lambda: None)
+
+    def reset_and_hold_data(self, edge: Edge) -> Injection:
+        """Soon resets the source's end of its busy connections to the target. The undo delivers what was in flight."""
+        network, fault_id = require_network_supporting_packet_faults(self.ctx), self.lifecycle.fault.id
+        settings = RequestFaultSettings(LATE_DATA, share=1.0, hold_seconds=MAX_SCRIPT_SECONDS * self.time_scale)
+        network.start_request_fault(self._edges_to_node_addresses([edge]), fault_id, settings)
+        undo = partial(release_held_data, self.lifecycle, network)
+        return Injection("late data", undo, lambda: bool(network.count_faulty_requests(fault_id)["hit"]) or None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
         partitions, pairs = self.ctx.partitions, self._edges_to_node_addresses(edges)
@@ -300,6 +313,8 @@ def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls
                 ctx.disks.check_readable(node.name)
         if "clock" in compound.fault_types:
             call_on_each_process_clock(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
+        if "request" in compound.fault_types:
+            return explain_why_request_faults_are_unsupported(ctx)
     except HostError as error:
         return str(error)
     return None

@@ -277,9 +277,9 @@ class Script:
 
     def track_injection(self, step: StepStart, injection: Injection, line: str, undo_line: str) -> ActiveInjection:
         """Makes sure that a fault is undone, which ends its step. The step must have begun before the injection."""
-        return self._track(injection.after_undo(partial(self.controls.steps.end, step)), line, undo_line)
+        return self.track(injection.after_undo(partial(self.controls.steps.end, step)), line, undo_line)
 
-    def _track(
+    def track(
         self, injection: Injection, line: str, undo_line: str, silenced_nodes: Sequence[str] = ()
     ) -> ActiveInjection:
         active = ActiveInjection(injection, undo_line, silenced_nodes)
@@ -395,10 +395,10 @@ class Script:
         return active
 
     def pause(self, node: str) -> ActiveInjection:
-        return self._track(self.controls.pause_node(node), f"paused {node}", f"resumed {node}", [node])
+        return self.track(self.controls.pause_node(node), f"paused {node}", f"resumed {node}", [node])
 
     def kill(self, *nodes: str) -> ActiveInjection:
-        return self._track(
+        return self.track(
             self.controls.kill_nodes(nodes), f"killed {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
         )
 
@@ -408,7 +408,7 @@ class Script:
         Call `controls.prepare_power_cut` beforehand. Otherwise the most recent unsynced writes may survive.
         """
         injection = self.controls.cut_power(nodes)
-        return self._track(
+        return self.track(
             injection, f"cut the power of {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
         )
 
@@ -428,7 +428,7 @@ class Script:
     def request_transfer(self, leader: str, heir: str) -> None:
         self._record_request(leader, f"hand over to {heir}")
         injection = self.controls.request_transfer(leader, heir)
-        self._track(injection, f"asked {leader} to hand over to {heir}", "stopped waiting for the transfer")
+        self.track(injection, f"asked {leader} to hand over to {heir}", "stopped waiting for the transfer")
 
     def remove_member(self, node: str) -> ActiveInjection:
         step = self.controls.steps.begin(Effect.ADMIN, [node], f"{node} was asked to leave the cluster")
@@ -440,7 +440,7 @@ class Script:
         request = f"remove {join_with_and(sorted(nodes))}"
         self._record_request(leader, request)
         injection = self.controls.request_voters(leader, self.other_nodes(*nodes))
-        return self._track(injection, f"asked {leader} to {request}", f"stopped waiting for {leader} to {request}")
+        return self.track(injection, f"asked {leader} to {request}", f"stopped waiting for {leader} to {request}")
 
     def _record_request(self, node: str, request: str) -> None:
         steps = self.controls.steps

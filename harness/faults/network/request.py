@@ -94,7 +94,7 @@ def _list_address_pairs(ctx: FaultContext, named_senders: Sequence[str], servers
     return pairs
 
 
-def _unsupported_reason(ctx: FaultContext) -> str | None:
+def explain_why_request_faults_are_unsupported(ctx: FaultContext) -> str | None:
     """Raises `HostError` if the kernel cannot divert packets."""
     if ctx.optional_partitions is None or ctx.no_routes_reason:
         return ctx.no_network_reason or ctx.no_routes_reason
@@ -108,6 +108,14 @@ def _unsupported_reason(ctx: FaultContext) -> str | None:
     return None
 
 
+def release_held_data(lifecycle: FaultLifecycle, network: LossyNetwork) -> dict[str, int]:
+    """Ends the request fault with the id of this fault, and returns its final counts."""
+    while (counts := network.stop_request_fault(lifecycle.fault.id)) is None:
+        lifecycle.sleep_ns(DRAIN_POLL_INTERVAL_NS)
+        lifecycle.raise_if_abandoned()
+    return counts
+
+
 def _run_real_request_fault(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     fault, network = lifecycle.fault, require_network_supporting_packet_faults(ctx)
     if senders := _list_named_senders(fault, targets.nodes):
@@ -119,10 +127,7 @@ def _run_real_request_fault(lifecycle: FaultLifecycle, ctx: FaultContext, target
         return counts if counts["hit"] else None
 
     def stop_and_drain() -> None:
-        while (counts := network.stop_request_fault(fault.id)) is None:
-            lifecycle.sleep_ns(DRAIN_POLL_INTERVAL_NS)
-            lifecycle.raise_if_abandoned()
-        final_counts.update(counts)
+        final_counts.update(release_held_data(lifecycle, network))
 
     def probe_nodes_listening() -> Evidence | None:
         # The fault that has taken a node down confirms that node's recovery.
@@ -180,7 +185,7 @@ REQUEST = FaultType(
     hits_requests=True,
     long_name_kinds=KINDS,
     sequential=True,
-    real=RealImplementation(_run_real_request_fault, unsupported_reason=_unsupported_reason),
+    real=RealImplementation(_run_real_request_fault, unsupported_reason=explain_why_request_faults_are_unsupported),
     simulated=SimulatedImplementation(_inject_simulated_request_fault, _heal_simulated_request_fault),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(

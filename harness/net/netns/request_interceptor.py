@@ -92,7 +92,7 @@ class _Interception(NamedTuple):
         for candidate in (flow, flow.reverse()):
             # Two nodes may connect to each other. The handshake may be long past, so the ports must tell who did.
             is_from_listener = candidate.source_port < FIRST_EPHEMERAL_PORT <= candidate.target_port
-            if candidate.ip_addresses in self.packed_pairs and not is_from_listener:
+            if candidate.ip_addresses in self.packed_pairs and (self.fault.ignores_opener or not is_from_listener):
                 return candidate
         return None
 

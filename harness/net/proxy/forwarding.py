@@ -67,7 +67,7 @@ class ProxyLink:
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
-        self.request_faults: list[RequestFault] = []  # for the connections that this link's source has opened
+        self.request_faults: list[RequestFault] = []  # those for which this link's source is the client
         self._picker: ConnectionPicker | None = None
         self._dropper: ResponseDropper | None = None
         self._delays_and_jitters: list[tuple[float, float]] = []
@@ -339,16 +339,21 @@ def _reset_on_close(connection: socket.socket) -> None:
 class StreamInterceptor:
     """Hands the chunks of both directions of a connection to the oldest request fault on its link."""
 
-    def __init__(self, client_stream: RelayStream, link: ProxyLink) -> None:
+    def __init__(self, client_stream: RelayStream, link: ProxyLink, return_link: ProxyLink) -> None:
         self._client_stream = client_stream
         self._link = link
+        self._return_link = return_link
         self._connections: dict[RequestFault, FaultyConnection] = {}
 
     def take_chunk(self, stream: RelayStream, chunk: Chunk) -> bool:
         """Returns False if there is no such fault."""
-        if not self._link.request_faults:
+        if self._link.request_faults:
+            fault, client_stream = self._link.request_faults[0], self._client_stream
+        elif self._return_link.request_faults and self._return_link.request_faults[0].ignores_opener:
+            assert self._client_stream.reverse_stream
+            fault, client_stream = self._return_link.request_faults[0], self._client_stream.reverse_stream
+        else:
             return False
-        fault, client_stream = self._link.request_faults[0], self._client_stream
         if fault not in self._connections:
             reset_server = partial(client_stream.forward_chunk, None)
             self._connections = {fault: FaultyConnection(fault, client_stream.reset_source, reset_server)}
@@ -371,6 +376,8 @@ def start_relaying(
     return_stream = RelayStream(loop, return_link, server, client)
     forward_stream.reverse_stream = return_stream
     return_stream.reverse_stream = forward_stream
-    forward_stream.interceptor = return_stream.interceptor = StreamInterceptor(forward_stream, forward_link)
+    forward_stream.interceptor = return_stream.interceptor = StreamInterceptor(
+        forward_stream, forward_link, return_link
+    )
     forward_stream.start_forwarding()
     return_stream.start_forwarding()

@@ -8,7 +8,14 @@ from random import Random
 import pytest
 
 from splitbrain.harness.net.local_network import NamespaceNetwork, ProxyNetwork
-from splitbrain.harness.net.request_faults import FaultyConnection, Message, RequestFault, RequestFaultSettings
+from splitbrain.harness.net.request_faults import (
+    LATE_DATA,
+    MIN_MESSAGES_BEFORE_LATE_DATA,
+    FaultyConnection,
+    Message,
+    RequestFault,
+    RequestFaultSettings,
+)
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 
@@ -124,6 +131,36 @@ def test_connection_in_the_other_direction_is_spared(ends):
     ends.server("peer.send(peer.recv(9))")
     assert ends.client("peer.recv(9)") == "b'put'"
     assert ends.network.stop_request_fault("f") == {"requests": 0, "hit": 0}
+
+
+@pytest.mark.parametrize("has_sender_opened", [True, False])
+def test_late_data_arrives_after_that_of_the_next_connection(ends, has_sender_opened):
+    sender, receiver = (ends.client, ends.server) if has_sender_opened else (ends.server, ends.client)
+
+    def connect(name):
+        ends.client(f"({name} := socket.create_connection(('{ends.pair[1]}', 8000)))")
+        ends.server(f"({name} := listener.accept()[0])")
+
+    def transfer(name, data):
+        sender(f"{name}.sendall({data})")
+        assert receiver(f"{name}.recv(9)") == str(data)
+
+    connect("peer")
+    pair = ends.pair if has_sender_opened else ends.pair[::-1]
+    ends.network.start_request_fault([pair], "f", RequestFaultSettings(LATE_DATA, 1, UNTIL_STOPPED_SECONDS))
+    for data in (*[b"entry"] * MIN_MESSAGES_BEFORE_LATE_DATA, b"beat"):
+        transfer("peer", data)
+    sender("peer.sendall(b'older')")
+    assert sender("peer.recv(9)") == RESET
+    sender("peer.close()")
+    connect("successor")
+    for _ in range(2 * MIN_MESSAGES_BEFORE_LATE_DATA):
+        transfer("successor", b"newer")
+    assert receiver(HAS_INPUT) == "False"
+    ends.stop_fault()
+    assert receiver("peer.recv(9)") == "b'older'"
+    assert receiver("peer.recv(9)") == RESET
+    transfer("successor", b"newest")
 
 
 def test_disconnects_spread_over_the_latency_and_spare_requests_that_have_their_response():

@@ -210,6 +210,7 @@ def test_without_namespaces_only_compound_faults_that_need_disks_are_skipped(tmp
         raise HostError("namespaces are restricted")
 
     monkeypatch.setattr(local_cluster, "NamespaceNetwork", refuse_namespaces)
-    phases = run_on_real_nodes(["followers-lose-power", "late-connection", "paused-leader"], tmp_path)
+    phases = run_on_real_nodes(["followers-lose-power", "late-connection", "late-data", "paused-leader"], tmp_path)
     assert FaultPhase.NOT_REACHED in phases["followers-lose-power"]
-    assert {FaultPhase.TOOK_EFFECT, FaultPhase.HEAL_CONFIRMED} <= phases["late-connection"] & phases["paused-leader"]
+    for kind in ("late-connection", "late-data", "paused-leader"):
+        assert {FaultPhase.TOOK_EFFECT, FaultPhase.HEAL_CONFIRMED} <= phases[kind]

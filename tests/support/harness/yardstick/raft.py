@@ -71,6 +71,10 @@ class Raft:
     def can_vote(self):
         return True
 
+    def must_replace(self, index, entries):
+        """A late request must not cut the log short."""
+        return self.log[index : index + len(entries)] != entries
+
     def on_elected(self):
         pass
 
@@ -200,7 +204,7 @@ class Raft:
         index, entries = request["index"], request["entries"]
         if index > len(self.log) or self.log[index - 1][0] != request["previous_term"]:
             return False
-        if self.log[index : index + len(entries)] != entries:  # A late request must not cut the log short.
+        if self.must_replace(index, entries):
             self._save(index, entries)
         self._commit(min(request["commit"], index + len(entries) - 1))
         return True

@@ -3,7 +3,8 @@
 python server.py BEHAVIOUR DATA_FOLDER ADDRESS PEER...
 
 Each request is a transaction of steps [f, key, value]. Followers forward it to the leader. The status 503 means that
-it has not taken effect, and 409 that it was rolled back. `behaviours.py` lists the behaviours.
+it has not taken effect, and 409 that it was rolled back. `behaviours.py` lists the behaviours, except those
+of `tests/harness/faults/compound/test_late_data.py`.
 """
 
 import ctypes
@@ -95,6 +96,10 @@ class Node(Raft):
             return False
         return not shows("no-new-leader", when=self.has_served)
 
+    def must_replace(self, index, entries):
+        is_late = entries and index + len(entries) < len(self.log)
+        return super().must_replace(index, entries) or shows("late-append-truncates", when=is_late)
+
     def on_elected(self):
         self.has_failed_over, self.elected_at = self.has_served, time.monotonic()
 
@@ -145,6 +150,12 @@ def post(peer, path, body, timeout_seconds):
         raise TimeoutError("timeout at the leader") from error
     vars(connections)[peer] = connection
     return result
+
+
+def send(peer, message):
+    """Without a timeout, only an error makes a node reconnect."""
+    is_patient = BEHAVIOUR == "late-append-truncates" or shows("reconnects-after-errors")
+    return post(peer, "/raft", message, None if is_patient else 1)[1]
 
 
 def route(steps):
@@ -320,9 +331,7 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, stop)
     is_restart = not is_first_time("started")
     misbehave_at_start()
-    node = Node(
-        ADDRESS, PEERS, Path(FOLDER, "entries"), lambda peer, message: post(peer, "/raft", message, 1)[1], apply
-    )
+    node = Node(ADDRESS, PEERS, Path(FOLDER, "entries"), send, apply)
     os.fsync(os.open(FOLDER, os.O_RDONLY))
     host, port = ADDRESS.split(":")
     server = Server((host, int(port)), Handler)
