@@ -26,6 +26,7 @@ Such a failure is a violation only if there is no *doubt*, and otherwise unexpla
 - Its rejections may be conflicts, or its usual share of answers is only presumed.
 - A minority of the nodes is down after exits. The others should serve, unless the store has shards.
 - It has missed only the default timeout, which nobody has promised.
+- The run has cut short the wait for a standstill that the search knew (`harness/driver/standstills.py`).
 - This machine has stalled or was busy, but not enough to account for it, or the end of some fault was not confirmed.
 
 Only evidence sets a failure aside: a node has damaged files, exits keep that node or a majority down and are reported
@@ -81,6 +82,7 @@ SLOW_RULE = "slow"
 # The last request of a wait is sent a little before its end.
 MIN_WAITED_SHARE = 0.8
 MIN_FAIR_HEAL_SHARE = 0.4
+CUT_SHORT = "the store may only recover slowly; `replay` waits in full"
 NO_PROBE = (
     "after the final restart, reads did not return their earlier results in time",
     "the store may have waited for an update; add the workload register or append, which can send one",
@@ -130,6 +132,8 @@ def _check_end(log: RunLog, slumps: SlumpDetector, down: Collection[str]) -> lis
 
 def _judge(log: RunLog, rule: str, lines: Sequence[str], doubt: str | None = None, **fields: Any) -> Finding:
     doubt = doubt or _find_general_doubt(log)
+    if rule != SLOW_RULE and (standstill := log.recovery.standstill) and standstill.is_cut_short:
+        doubt = doubt or CUT_SHORT
     outcome = Outcome.INCONCLUSIVE if doubt else Outcome.VIOLATION
     evidence = "\n".join([*lines, f"this is no violation, since {doubt}"] if doubt else lines)
     return replace(Finding(outcome, Check.LIVENESS, rule, evidence=evidence), **fields)
@@ -159,6 +163,11 @@ def _describe_end(log: RunLog) -> str:
 
 
 def _describe_wait(log: RunLog, operations: str) -> str:
+    if (standstill := log.recovery.standstill) and standstill.is_cut_short:
+        return (
+            f"Splitbrain gave up after {standstill.seconds:.0f} s without a success,"
+            " because an earlier run with the same error had not recovered"
+        )
     wait = f"Splitbrain waited {log.recovery.waited_ns.get(operations, 0) / SECOND:.0f} s"
     return f"{wait}; {ADVICE_RECOVERY_TIMEOUT}" if log.capabilities.runs_adapter_code else wait
 

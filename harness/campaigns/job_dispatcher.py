@@ -30,6 +30,7 @@ from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.runner.classification import classify_run
+from splitbrain.harness.search.known_outages import list_standstill_errors
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -270,13 +271,14 @@ class JobDispatcher:
             )
         targets = self._results.targets
         known = targets[job.cell].list_known_failures(self._marks)
-        expected = collect_signatures(
+        observations = [
             record.observation
             for target, records in zip(targets, self._results.records_by_cell, strict=True)
             if target == targets[job.cell] and job.keeps_folder
             for record in records
-        )
-        self._pool.submit_job(replace(job, known=known, expected=tuple(sorted(expected))))
+        ]
+        expected, errors = sorted(collect_signatures(observations)), list_standstill_errors(observations, known)
+        self._pool.submit_job(replace(job, known=known, expected=tuple(expected), standstill_errors=errors))
 
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]

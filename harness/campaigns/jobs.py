@@ -89,6 +89,7 @@ class Job(msgspec.Struct, frozen=True):
     secrets: dict[str, str] = {}  # For a remote worker, the environment variables that the settings refer to.
     known: tuple[Failure, ...] = ()  # Chaos avoids their conditions in most runs.
     expected: tuple[str, ...] = ()  # the signatures of the store's violations so far
+    standstill_errors: tuple[str, ...] = ()  # see `harness/driver/standstills.py`
 
     @property
     def key(self) -> JobKey:
@@ -159,6 +160,7 @@ def run_test_for_campaign(
     known: Sequence[Failure] = (),
     expected: Sequence[str] = (),
     *,
+    standstill_errors: Sequence[str] = (),
     opens_night: bool = False,
 ) -> RunResult:
     """Executes one run of a campaign.
@@ -167,7 +169,16 @@ def run_test_for_campaign(
     that a manual repeat does not mix with the campaign's own runs.
     """
     command = format_rerun_command_outside_campaign(plan)
-    return run_plan(plan, progress, argv, command, known=known, expected=expected, opens_night=opens_night)
+    return run_plan(
+        plan,
+        progress,
+        argv,
+        command,
+        known=known,
+        expected=expected,
+        standstill_errors=standstill_errors,
+        opens_night=opens_night,
+    )
 
 
 def run_test_for_build_comparison(
@@ -199,10 +210,14 @@ def run_job(job: Job, runner: PlanRunner | None = None) -> JobResult:
         return _simulate_seeds_in_memory(job)
     if job.scenario:
         runner = partial(run_scenario_file, job.scenario)
-    record = _run_plan_catching_errors(
-        job.plan,
-        runner or partial(run_test_for_campaign, known=job.known, expected=job.expected, opens_night=job.number == 0),
+    runner = runner or partial(
+        run_test_for_campaign,
+        known=job.known,
+        expected=job.expected,
+        standstill_errors=job.standstill_errors,
+        opens_night=job.number == 0,
     )
+    record = _run_plan_catching_errors(job.plan, runner)
     rows = [summarize_run_for_campaign(record)]
     variants = {}
     if job.plan.cluster == "sim" and not job.scenario and not job.is_rerun:

@@ -19,6 +19,14 @@ class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
     is_symptom: bool = False
 
 
+class Standstill(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The store served nothing until the run gave up; see `harness/driver/standstills.py`."""
+
+    error: str  # the clients' most frequent one, with its numbers masked
+    seconds: float
+    is_cut_short: bool = False
+
+
 class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     run: str  # the name of its folder
     conditions: ConditionSet  # of the whole run; its settings include defaults and varied ones
@@ -29,6 +37,7 @@ class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     # so they are compared only with each other.
     experiment: str = ""
     avoided: ConditionSet = ConditionSet()  # by the search, on purpose
+    standstill: Standstill | None = None
 
     def without_unexplained(self) -> Observation:
         return replace(self, sightings=tuple(each for each in self.sightings if not each.failure.is_unexplained))

@@ -14,6 +14,7 @@ from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.probes import KeyProbes
+from splitbrain.harness.driver.standstills import give_up_if_known
 from splitbrain.harness.record.answers import list_proving_updates
 from splitbrain.harness.record.calm_periods import has_fault_in_force
 from splitbrain.harness.record.run_log import RunLog
@@ -48,7 +49,7 @@ def run_final_load(loop: LoopState) -> None:
         log.caveats.append(
             f"not tested: updates of {join_with_and(stuck)} after the last fault, since the scenario ends too early"
         )
-    elif not loop.should_stop_load():
+    elif loop.has_given_up or not loop.should_stop_load():
         log.recovery.stuck_workloads = stuck
 
 
@@ -72,6 +73,7 @@ class FinalLoad:
     def send_until_done(self, deadline_ns: int) -> bool:
         loop = self._loop
         while not self.is_done():
+            give_up_if_known(loop)
             if not loop.can_wait_until(deadline_ns) or loop.should_stop_load() or loop.log.nodes.abandoned:
                 return False
             stuck = _list_stuck_workloads(loop.log)

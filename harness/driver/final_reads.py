@@ -35,24 +35,6 @@ class PendingFinalRead(NamedTuple):
     node: str
 
 
-def give_up_if_unavailable(loop: LoopState) -> None:
-    """Ends all later waits if the wait for updates has used up the overtime, and reads have been failing as well."""
-    log, outage_ns = loop.log, loop.outage_ns
-    if log.recovery.waited_ns.get("updates", 0) < log.longest_wait_ns or outage_ns is None:
-        return
-    outage_start_ns = outage_ns[0]
-    failed = [op for op in log.operations.failed if op.at_ns >= outage_start_ns]
-    read_times_ns = [op.at_ns for op in failed if op.f == WORKLOADS[op.workload].final]
-    if not read_times_ns or read_times_ns[-1] - read_times_ns[0] < log.recovery_timeout_ns:
-        return
-    # The load may have left out some keys and nodes.
-    reads = [op for op in loop.list_final_ops() if WORKLOADS[op.workload].is_read(op.f, op.value)]
-    send_to_every_node(loop, reads, loop.new_recovery_deadline())
-    if loop.outage_ns and loop.outage_ns[0] == outage_start_ns:
-        # Only the final reads tell whether the adapter is to blame.
-        loop.has_given_up = not any(op.adapter_error for op in log.operations.failed if op.at_ns >= outage_start_ns)
-
-
 def await_convergence(loop: LoopState) -> set[str]:
     """Gives the nodes of a weakly consistent store time to converge after the faults.
 

@@ -11,6 +11,7 @@ are:
 | `recovery.py` | healing all faults, and waiting for the cluster to recover |
 | `final_load.py` | going on with the load until the store serves as it did before |
 | `overtime.py` | waiting beyond the recovery timeout |
+| `standstills.py` | giving up on a store that serves nothing |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `examination.py` | the final reads after a violation |
 | `final_phases.py` | what workloads do before and after the final reads |
@@ -45,12 +46,7 @@ from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_load import run_final_load
 from splitbrain.harness.driver.final_members import await_members
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
-from splitbrain.harness.driver.final_reads import (
-    await_convergence,
-    compare_replicas,
-    give_up_if_unavailable,
-    run_final_reads,
-)
+from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
 from splitbrain.harness.driver.final_restart import run_final_restart
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.driver.inspection import Inspector
@@ -64,6 +60,7 @@ from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults
+from splitbrain.harness.driver.standstills import give_up_if_unavailable
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults

@@ -132,7 +132,8 @@ class LoopState:
     last_progress_tick: int = -1
     # When the first and the last operation failed, since the last success or the end of the faults.
     outage_ns: tuple[int, int] | None = None
-    has_given_up: bool = False  # Nothing has succeeded until the end of the overtime.
+    last_served_ns: int = 0
+    has_given_up: bool = False  # see `standstills.py`
 
     def elapsed_ns(self) -> int:
         """Returns the time since the start of the run."""

@@ -135,7 +135,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     if completed.type == "ok":
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
     if _was_served(completed, completion):
-        loop.outage_ns = None
+        loop.outage_ns, loop.last_served_ns = None, at_ns
     else:
         loop.outage_ns = (loop.outage_ns[0] if loop.outage_ns else at_ns, at_ns)
     loop.frozen_reads.observe(workload, completed, loop.invoked_ns[worker.number], at_ns)

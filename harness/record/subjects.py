@@ -17,6 +17,7 @@ from splitbrain.harness.cluster import (
     FaultProgress,
     NodeEvent,
 )
+from splitbrain.harness.diagnosis.observation import Standstill
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.holds.place_coverage import PlaceCounts
@@ -68,6 +69,7 @@ class Recovery(msgspec.Struct):
     # A step that the nodes provably did not take, such as "commit" in the simulator, and what they showed.
     stuck_step: tuple[str, str] | None = None
     has_lacked_probe: bool = False  # Reads lagged after the final restart, and no workload could send an update.
+    standstill: Standstill | None = None  # at which the loop gave up
 
 
 class ClockStep(msgspec.Struct, frozen=True):
@@ -192,6 +194,7 @@ class Expectations(msgspec.Struct):
     promised_moves: list[str] = []  # the compound faults under which the adapter forbids an outage
     signatures: set[str] = msgspec.field(default_factory=set, name="expected_signatures")  # of earlier violations
     is_hurried: bool = False  # see `harness/driver/examination.py`
+    standstill_errors: tuple[str, ...] = ()  # of the known ones; see `harness/driver/standstills.py`
 
 
 class Ending(msgspec.Struct):

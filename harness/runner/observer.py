@@ -89,8 +89,14 @@ class _Observer:
         )
         is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
         is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
-        avoided = collect_avoided(log.plan)
-        return Observation(self._folder.name, self._select_conditions(), tuple(sightings), is_complete, avoided=avoided)
+        return Observation(
+            self._folder.name,
+            self._select_conditions(),
+            tuple(sightings),
+            is_complete,
+            avoided=collect_avoided(log.plan),
+            standstill=log.recovery.standstill,
+        )
 
     def find_suspect_fault(self) -> SuspectFault | None:
         """Returns the fault that the report names first. An error in a log counts only without other violations."""

@@ -55,7 +55,7 @@ from splitbrain.harness.search.allowed_faults import should_track_faults_across_
 from splitbrain.harness.search.avoidance import list_avoided, steer_plan
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
-from splitbrain.harness.search.known_outages import list_known_outages
+from splitbrain.harness.search.known_outages import list_known_outages, list_standstill_errors
 from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.simenv.environment_parameters import Conditions
@@ -81,6 +81,7 @@ def run_plan(
     earlier_results: Sequence[RunResult] = (),
     known: Sequence[Failure] = (),
     expected: Collection[str] = (),
+    standstill_errors: Collection[str] = (),
     opens_night: bool = False,
 ) -> RunResult:
     """Performs and analyzes one run, and stores everything in a new run folder.
@@ -90,8 +91,8 @@ def run_plan(
     If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
     least, mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs.
     If it is false, the faults depend only on the seed. `earlier_results` are those of the same series, and
-    `expected` has the signatures of the store's other earlier violations. `opens_night` says that this is a campaign's
-    first run of its configuration.
+    `expected` has the signatures of the store's other earlier violations, and `standstill_errors` the errors of its
+    other known standstills. `opens_night` says that this is a campaign's first run of its configuration.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -125,7 +126,8 @@ def run_plan(
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
-    signatures = collect_signatures(result.observation for result in earlier_results)
+    observations = [result.observation for result in earlier_results]
+    signatures = collect_signatures(observations)
     is_hurried = rules.DIVERGED in signatures  # The series fails, whatever this run's violation is called.
     signatures.update(expected, (failure.signature for failure in known if not failure.is_unexplained))
     return run_scenario(
@@ -138,6 +140,7 @@ def run_plan(
         search_history=search_history,
         expected=signatures,
         is_hurried=is_hurried,
+        standstill_errors=(*standstill_errors, *list_standstill_errors(observations, known)),
     )
 
 
@@ -176,6 +179,7 @@ def run_scenario(
     search_history: SearchHistory | None = None,
     expected: Collection[str] = (),
     is_hurried: bool = False,
+    standstill_errors: tuple[str, ...] = (),
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
@@ -192,7 +196,7 @@ def run_scenario(
     disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = _create_run_log(scenario, adapter, search_history, expected)
-    log.expected.is_hurried = is_hurried
+    log.expected.is_hurried, log.expected.standstill_errors = is_hurried, standstill_errors
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)

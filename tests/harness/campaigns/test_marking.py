@@ -238,7 +238,7 @@ def test_runs_get_the_known_failures_of_their_store(tmp_path, monkeypatch):
     )
     received = []
 
-    def run_plan(plan, progress, argv, _command, known, expected, opens_night):
+    def run_plan(plan, progress, argv, _command, known, expected, opens_night, **_):
         received.extend(known)
         return FakeRunner()(plan, progress, argv)
 
@@ -259,7 +259,7 @@ def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_message():
 def test_runs_expect_the_earlier_violations_of_their_campaign(tmp_path, monkeypatch):
     received = []
 
-    def run_plan(plan, progress, argv, _command, known, expected, opens_night):
+    def run_plan(plan, progress, argv, _command, known, expected, opens_night, **_):
         received.append(expected)
         assert opens_night == (plan.seed == 1)
         observation = Observation(str(plan.seed), ConditionSet(), (Sighting(Failure(LOST)),))
