@@ -88,11 +88,10 @@ def run_plan(
 
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
-    If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
-    least, mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs.
-    If it is false, the faults depend only on the seed. `earlier_results` are those of the same series, and
-    `expected` has the signatures of the store's other earlier violations, and `standstill_errors` the errors of its
-    other known standstills. `opens_night` says that this is a campaign's first run of its configuration.
+    With `use_search_memory`, `--faults chaos` on real nodes prefers the faults that earlier runs have tried least,
+    mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs. Without
+    it, the faults depend only on the seed. `earlier_results` are those of the same series. A campaign instead passes
+    its violations so far (`expected`), its known standstills, and whether the run is its configuration's first.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
@@ -126,8 +125,7 @@ def run_plan(
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
-    observations = [result.observation for result in earlier_results]
-    signatures = collect_signatures(observations)
+    signatures = collect_signatures(observations := [result.observation for result in earlier_results])
     is_hurried = rules.DIVERGED in signatures  # The series fails, whatever this run's violation is called.
     signatures.update(expected, (failure.signature for failure in known if not failure.is_unexplained))
     return run_scenario(
