@@ -21,7 +21,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from raft import COMMIT_SECONDS, Raft, Refused
+from raft import COMMIT_SECONDS, MAX_BATCH, Raft, Refused
 
 ONSET = 100  # Behaviours that need no fault begin at this index of the log, after about 3 s of load.
 BRIEF_SECONDS = 1.5  # well within the recovery timeout
@@ -97,7 +97,8 @@ class Node(Raft):
         return not shows("no-new-leader", when=self.has_served)
 
     def must_replace(self, index, entries):
-        is_late = entries and index + len(entries) < len(self.log)
+        # A smaller batch has reached the end of the leader's log, so only a later request can have brought more.
+        is_late = 0 < len(entries) < min(MAX_BATCH, len(self.log) - index) and self.log[-1][0] == self.term
         return super().must_replace(index, entries) or shows("late-append-truncates", when=is_late)
 
     def on_elected(self):
