@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
-from splitbrain.harness.faults.compound.real import get_real_node_controller
+from splitbrain.harness.faults.compound.real import UPDATE_POLL_SECONDS, get_real_node_controller, wait_for_new_update
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
     DELAY_STEP_SHARE,
     SLOW_LINK_SHARE,
@@ -24,7 +24,6 @@ LAGGING_ROUNDS = 2
 # The number of updates that a multi-step fault waits for at a point where a buggy store could lose data. If a store
 # loses that many updates, a later read almost certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
-RESET_POLL_SECONDS = 0.02
 
 
 async def isolate_each_new_leader(script: Script) -> None:
@@ -91,24 +90,43 @@ async def favor_lagging_follower_in_election(script: Script) -> None:
 
 
 async def deliver_stale_connection_after_failover(script: Script) -> None:
-    """Stalls one connection from the leader to a follower. That needs a leader which then opens another."""
-    await _deliver_old_requests(script, _hold_connection)
+    """Stalls one connection from the leader to a follower, and delivers its old requests much later.
+
+    A buggy follower then obeys an old request, and deletes newer entries that it has already acknowledged.
+    """
+    leader = await script.wait_for_stable_leader()
+    lagging_nodes = script.largest_minority(leader)
+    follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
+    held_connection = script.hold_connection(leader, follower)
+    await script.wait_for_updates()
+    # One TCP connection from the leader to `follower` is now stalled. The next step needs newer requests to have
+    # reached `follower` on another connection. To detect that, isolate `lagging_nodes`, so that the leader cannot
+    # commit without `follower`. Any new commit then proves that newer requests have arrived.
+    lag = script.isolate(*lagging_nodes)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
+    await _deliver_without_leader(script, leader, other_followers, held_connection, lag)
 
 
 async def deliver_data_of_reset_connections(script: Script) -> None:
-    """Resets the leader's connections to a follower with data in flight, as a firewall that loses its state can."""
-    await _deliver_old_requests(script, _reset_and_hold_data)
+    """Like the move above, but the leader gets a reset, so that even one without timeouts opens another connection."""
+    leader = await script.wait_for_stable_leader()
+    lagging_nodes = script.largest_minority(leader)
+    follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
+    timeout_seconds = UPDATE_TIMEOUT_SECONDS * script.controls.time_scale
+    held_data = await _reset_and_hold_data(script, leader, follower, timeout_seconds)
+    await script.wait_for_updates()
+    lag = script.isolate(*lagging_nodes)
+    # The next acknowledgements may be those of updates that the lagging nodes have too.
+    if await wait_for_new_update(script, timeout_seconds):
+        await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    await _deliver_without_leader(script, leader, other_followers, held_data, lag)
 
 
-async def _hold_connection(script: Script, leader: str, follower: str) -> ActiveInjection:
-    return script.hold_connection(leader, follower)
-
-
-async def _reset_and_hold_data(script: Script, leader: str, follower: str) -> ActiveInjection:
+async def _reset_and_hold_data(script: Script, leader: str, follower: str, timeout_seconds: float) -> ActiveInjection:
     controls, data = get_real_node_controller(script), f"data from {leader} to {follower}"
     since_ns, injection = controls.steps.now_ns(), controls.reset_and_hold_data((leader, follower))
     active = script.track(injection, f"began to intercept {data}", f"released the intercepted {data}")
-    if not await script.wait_until(injection.verify, UPDATE_TIMEOUT_SECONDS * controls.time_scale, RESET_POLL_SECONDS):
+    if not await script.wait_until(injection.verify, timeout_seconds, UPDATE_POLL_SECONDS):
         script.record_line(f"no TCP connection carried enough {data}")
         raise ScriptAbortedError
     text = f"{data} was held back, and its connection was reset"
@@ -118,25 +136,14 @@ async def _reset_and_hold_data(script: Script, leader: str, follower: str) -> Ac
     return active
 
 
-async def _deliver_old_requests(script: Script, hold: Callable[[Script, str, str], Awaitable[ActiveInjection]]) -> None:
-    """Holds back requests from the leader to a follower, and delivers them after newer ones, once the leader is gone.
-
-    A buggy follower then obeys an old request, and deletes newer entries that it has already acknowledged.
-    """
-    leader = await script.wait_for_stable_leader()
-    lagging_nodes = script.largest_minority(leader)
-    follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
-    held_connection = await hold(script, leader, follower)
-    await script.wait_for_updates()
-    # The next step needs newer requests to have reached `follower` on another connection. To detect that, isolate
-    # `lagging_nodes`, so that the leader cannot commit without `follower`. Any new commit then proves that newer
-    # requests have arrived.
-    lag = script.isolate(*lagging_nodes)
-    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
+async def _deliver_without_leader(
+    script: Script, leader: str, other_followers: Sequence[str], held: ActiveInjection, lag: ActiveInjection
+) -> None:
+    """Leaves the election to the lagging nodes and the follower that gets the old requests."""
     script.pause(leader)
-    if rivals := other_followers[: len(lagging_nodes) - 1]:
+    if rivals := other_followers[: len(lag.isolated_nodes) - 1]:
         script.isolate(*rivals)
-    script.undo(held_connection, lag)
+    script.undo(held, lag)
     await script.wait_for_successor(leader)
     await script.wait_for_updates()
 

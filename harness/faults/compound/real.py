@@ -42,6 +42,7 @@ PROBE_MARGIN_SECONDS = 0.25
 # The time limit for all steps of one multi-step fault. For a store that reacts slowly, the limit is multiplied by
 # `time_scale`.
 MAX_SCRIPT_SECONDS = 15.0
+UPDATE_POLL_SECONDS = 0.02
 
 
 class RealControls:
@@ -228,6 +229,12 @@ def get_real_node_controller(script: Script) -> RealControls:
     """
     assert isinstance(script.controls, RealControls)
     return script.controls
+
+
+async def wait_for_new_update(script: Script, timeout_seconds: float) -> bool:
+    """Only an update that is sent from now on, and that changes data, counts."""
+    ctx, since = get_real_node_controller(script).ctx, script.controls.now_seconds()
+    return await script.wait_until(lambda: ctx.newest_update_sent_at() > since, timeout_seconds, UPDATE_POLL_SECONDS)
 
 
 def try_start_tracking_fsyncs(ctx: FaultContext) -> None:

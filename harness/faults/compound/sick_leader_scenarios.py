@@ -17,7 +17,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.blocked_syncs import ANY_SYNC, SyncBlocker
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.leader_election_scenarios import isolate_each_new_leader
-from splitbrain.harness.faults.compound.real import get_real_node_controller
+from splitbrain.harness.faults.compound.real import UPDATE_POLL_SECONDS, get_real_node_controller, wait_for_new_update
 from splitbrain.harness.faults.compound.records import CONTROL_EVIDENCE, SICKNESS_EVIDENCE, Sickness
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
     UPDATE_TIMEOUT_SECONDS,
@@ -25,7 +25,6 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
     ScriptAbortedError,
 )
 
-UPDATE_POLL_SECONDS = 0.02
 SYNC_TIMEOUT_SECONDS = 1.5  # times `time_scale`; some stores sync once a second
 
 
@@ -72,16 +71,10 @@ async def _wait_for_healthy_leader(script: Script) -> str:
     """Returns the leader once all nodes are up and updates succeed."""
     leader = await script.wait_for_stable_leader()
     timeout_seconds = UPDATE_TIMEOUT_SECONDS * script.controls.time_scale
-    if not await script.wait_until_serving(script.nodes) or not await _wait_for_new_update(script, timeout_seconds):
+    if not await script.wait_until_serving(script.nodes) or not await wait_for_new_update(script, timeout_seconds):
         script.record_line("the cluster was not healthy to begin with")
         raise ScriptAbortedError
     return leader
-
-
-async def _wait_for_new_update(script: Script, timeout_seconds: float) -> bool:
-    """Only an update that is sent from now on, and that changes data, counts."""
-    ctx, since = get_real_node_controller(script).ctx, script.controls.now_seconds()
-    return await script.wait_until(lambda: ctx.newest_update_sent_at() > since, timeout_seconds, UPDATE_POLL_SECONDS)
 
 
 async def _measure_sickness(script: Script, leader: str) -> Sickness:
@@ -110,7 +103,7 @@ async def _outlast_sickness(script: Script, leader: str) -> None:
         return
     script.record_line(f"no update succeeded for {sickness.pause_seconds:.1f} s")
     script.isolate(leader)
-    is_served = await _wait_for_new_update(script, script.outage_seconds)
+    is_served = await wait_for_new_update(script, script.outage_seconds)
     lifecycle.report_phase(FaultPhase.STEP, **{CONTROL_EVIDENCE: is_served})
     script.record_line(f"{'updates' if is_served else 'no update'} succeeded without {leader}")
 
