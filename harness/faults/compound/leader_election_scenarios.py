@@ -21,6 +21,7 @@ HANDOVER_ROUNDS = 3
 # The number of attempts to get a lagging follower elected. An attempt can miss, because another node may happen to
 # campaign first.
 LAGGING_ROUNDS = 2
+RESET_ROUNDS = 3  # After an election, even a buggy follower refuses the data of the old term.
 # The number of updates that a multi-step fault waits for at a point where a buggy store could lose data. If a store
 # loses that many updates, a later read almost certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
@@ -109,12 +110,19 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
 
 async def deliver_data_of_reset_connections(script: Script) -> None:
     """Like the move above, but the leader gets a reset, so that even one without timeouts opens another connection."""
-    leader = await script.wait_for_stable_leader()
-    lagging_nodes = script.largest_minority(leader)
-    follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     timeout_seconds = UPDATE_TIMEOUT_SECONDS * script.controls.time_scale
-    held_data = await _reset_and_hold_data(script, leader, follower, timeout_seconds)
-    await script.wait_for_updates()
+    for _ in range(RESET_ROUNDS):
+        leader = await script.wait_for_stable_leader()
+        lagging_nodes = script.largest_minority(leader)
+        follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
+        held_data = await _reset_and_hold_data(script, leader, follower, timeout_seconds)
+        await script.wait_for_updates()
+        if script.current_leader() == leader:
+            break
+        script.undo(held_data)
+    else:
+        script.record_line("the leader did not outlast any reset")
+        raise ScriptAbortedError
     lag = script.isolate(*lagging_nodes)
     # The next acknowledgements may be those of updates that the lagging nodes have too.
     if await wait_for_new_update(script, timeout_seconds):
