@@ -28,7 +28,7 @@ def run_move(behaviour, seed, out):
         system=str(ROOT / ADAPTER),
         build=behaviour,
         nodes=3,
-        workloads=("register",),
+        workloads=("txn-list-append",),  # Later writes would hide the loss in a register.
         faults=("compound:late-data",),
         seconds=15.0,
         rate=40.0,
