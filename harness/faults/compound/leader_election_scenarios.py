@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
+
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.real import UPDATE_POLL_SECONDS, get_real_node_controller, wait_for_new_update
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
     DELAY_STEP_SHARE,
     SLOW_LINK_SHARE,
+    UPDATE_TIMEOUT_SECONDS,
     ActiveInjection,
     Script,
+    ScriptAbortedError,
 )
+from splitbrain.harness.faults.step import Effect
 
 HANDOVER_ROUNDS = 3
 # The number of attempts to get a lagging follower elected. An attempt can miss, because another node may happen to
 # campaign first.
 LAGGING_ROUNDS = 2
+RESET_ROUNDS = 3  # After an election, even a buggy follower refuses the data of the old term.
 # The number of updates that a multi-step fault waits for at a point where a buggy store could lose data. If a store
 # loses that many updates, a later read almost certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
@@ -97,10 +105,53 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     # commit without `follower`. Any new commit then proves that newer requests have arrived.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
+    await _deliver_without_leader(script, leader, other_followers, held_connection, lag)
+
+
+async def deliver_data_of_reset_connections(script: Script) -> None:
+    """Like the move above, but the leader gets a reset, so that even one without timeouts opens another connection."""
+    timeout_seconds = UPDATE_TIMEOUT_SECONDS * script.controls.time_scale
+    for _ in range(RESET_ROUNDS):
+        leader = await script.wait_for_stable_leader()
+        lagging_nodes = script.largest_minority(leader)
+        follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
+        held_data = await _reset_and_hold_data(script, leader, follower, timeout_seconds)
+        await script.wait_for_updates()
+        if script.current_leader() == leader:
+            break
+        script.undo(held_data)
+    else:
+        script.record_line("the leader did not outlast any reset")
+        raise ScriptAbortedError
+    lag = script.isolate(*lagging_nodes)
+    # The next acknowledgements may be those of updates that the lagging nodes have too.
+    if await wait_for_new_update(script, timeout_seconds):
+        await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    await _deliver_without_leader(script, leader, other_followers, held_data, lag)
+
+
+async def _reset_and_hold_data(script: Script, leader: str, follower: str, timeout_seconds: float) -> ActiveInjection:
+    controls, data = get_real_node_controller(script), f"data from {leader} to {follower}"
+    since_ns, injection = controls.steps.now_ns(), controls.reset_and_hold_data((leader, follower))
+    active = script.track(injection, f"began to intercept {data}", f"released the intercepted {data}")
+    if not await script.wait_until(injection.verify, timeout_seconds, UPDATE_POLL_SECONDS):
+        script.record_line(f"no TCP connection carried enough {data}")
+        raise ScriptAbortedError
+    text = f"{data} was held back, and its connection was reset"
+    step = controls.steps.begin(Effect.BAD_REQUESTS, [follower], text, links=[(leader, follower)], since_ns=since_ns)
+    active.injection = injection.after_undo(partial(controls.steps.end, step))
+    script.record_line(f"reset a connection at {leader}, and held back its last {data}")
+    return active
+
+
+async def _deliver_without_leader(
+    script: Script, leader: str, other_followers: Sequence[str], held: ActiveInjection, lag: ActiveInjection
+) -> None:
+    """Leaves the election to the lagging nodes and the follower that gets the old requests."""
     script.pause(leader)
-    if rivals := other_followers[: len(lagging_nodes) - 1]:
+    if rivals := other_followers[: len(lag.isolated_nodes) - 1]:
         script.isolate(*rivals)
-    script.undo(held_connection, lag)
+    script.undo(held, lag)
     await script.wait_for_successor(leader)
     await script.wait_for_updates()
 
@@ -138,8 +189,16 @@ PROMOTION = CompoundFault(
     fault_types=frozenset({"partition"}),
     opt_in=True,
 )
+LATE_DATA = CompoundFault(
+    name="late-data",
+    summary="a connection of the leader is reset, and its last data is delivered when the leader is gone",
+    run=deliver_data_of_reset_connections,
+    fault_types=frozenset({"partition", "request", "pause"}),
+    simulated_run=deliver_stale_connection_after_failover,
+)
 MOVES = (
     PROMOTION,
+    LATE_DATA,
     CompoundFault(
         name="handover",
         summary="each new leader is cut off at once, and its predecessor comes back",
