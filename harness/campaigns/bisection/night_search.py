@@ -19,9 +19,8 @@ from splitbrain.harness.campaigns.bisection.record import (
     Bisection,
     BisectionState,
     CommitEvidence,
-    format_probability,
 )
-from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search
+from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search, describe_doubt
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
@@ -144,9 +143,7 @@ class NightSearch:
             if state == BisectionState.UNFINISHED and search.run_count >= max_runs:
                 state, reason = BisectionState.IMPOSSIBLE, f"{format_count(search.run_count, 'run')} did not decide it"
             elif state == BisectionState.UNFINISHED:
-                older = search.compute_probabilities()[0]
-                doubt = f"none of these commits: {format_probability(older)}; " if older > 1 / 2 else ""
-                reason = doubt + UNFINISHED_REASON
+                reason = "; ".join(filter(None, [describe_doubt(search.compute_probabilities()), UNFINISHED_REASON]))
             others = {*self.bisection.other_failures, *(self._prefix + name for name in search.other_failures)}
             self.bisection = replace(
                 self.bisection,

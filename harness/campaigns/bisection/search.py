@@ -73,8 +73,8 @@ class Search(ABC):
         probabilities = self.compute_probabilities()
         likeliest = self._make_suspect(next(filter(None, self._rank_commits(probabilities))), probabilities)
         suspect = f"{likeliest.label}, {format_probability(likeliest.probability)}"
-        if probabilities[0] > 1 / 2:
-            suspect += f"; none of these commits: {format_probability(probabilities[0])}"
+        if doubt := describe_doubt(probabilities):
+            suspect += f"; {doubt}"
         return f"{tested.commit[:SHORT_HASH_LENGTH]} {tested.subject}: {result}; suspect: {suspect}"
 
     def _explain_skipped_end(self, index: int) -> Conclusion:
@@ -112,6 +112,11 @@ class Search(ABC):
 
     def _make_suspect(self, index: int, probabilities: Probabilities) -> Suspect:
         return Suspect(self.commits[index].commit, self.commits[index].subject, float(probabilities[index]))
+
+
+def describe_doubt(probabilities: Probabilities) -> str:
+    """Returns "" unless probably no commit of the range is to blame."""
+    return f"none of these commits: {format_probability(probabilities[0])}" if probabilities[0] > 1 / 2 else ""
 
 
 def sum_log_likelihoods(if_good: NDArray[np.float64], if_bad: NDArray[np.float64]) -> NDArray[np.float64]:

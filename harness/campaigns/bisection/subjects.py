@@ -71,9 +71,10 @@ def list_triggers(results: CampaignResults, known: Sequence[KnownFailure]) -> li
     for group in results.group_failures():
         status, best = group.status, group.best_bucket
         buckets = [bucket for bucket in group.buckets if bucket.status == status]
-        risen_buckets = [bucket for bucket in buckets if any(each.find_entries(risen) for each in bucket.examples)]
-        if status == GroupStatus.KNOWN and risen_buckets:
-            status, buckets = GroupStatus.RISEN, risen_buckets
+        if status == GroupStatus.KNOWN:
+            risen_buckets = [bucket for bucket in buckets if any(each.find_entries(risen) for each in bucket.examples)]
+            if risen_buckets:
+                status, buckets = GroupStatus.RISEN, risen_buckets
         if buckets:
             buckets.sort(key=lambda bucket: (bucket is not best, -bucket.runs))
             triggers.append(Trigger(status, group.signatures, buckets))
