@@ -118,7 +118,6 @@ class Project:
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     monkeypatch.setattr(campaign_module, "run_experiments_on_new_failures", lambda *_: None)
-    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 0.0)
     monkeypatch.setattr(job_dispatcher, "compute_reserved_seconds", lambda *_: 0.0)
     return Project(tmp_path, monkeypatch)
 
@@ -334,11 +333,12 @@ def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, 
     assert runs + len(project.bisected) <= 30
 
 
-@pytest.mark.parametrize("experiment_seconds, runs", [(0, 6), (60, 5), (600, 4)])
-def test_bisection_leaves_time_for_experiments(project, monkeypatch, experiment_seconds, runs):
-    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: experiment_seconds)
+def test_experiments_get_only_the_time_that_the_bisection_leaves(project, monkeypatch):
     project.play(0)
-    assert project.play(12, 4, time="12m")[0].runs == runs
+    spent_seconds = []
+    monkeypatch.setattr(campaign_module, "run_experiments_on_new_failures", lambda *args: spent_seconds.append(args[2]))
+    assert project.play(12, 4, time="12m")[0].runs == 6
+    assert spent_seconds == [6 * RUN_SECONDS]
 
 
 def make_comparison(low, high, limit="p50=10%", figure="p50", combination="", commit=""):
