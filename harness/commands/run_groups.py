@@ -38,6 +38,7 @@ class RunGroup(msgspec.Struct, frozen=True):
     leads: list[str] = []  # one line for each condition that may be needed
     is_primary: bool = True  # whether the report of `run` is about this failure
     is_unexplained: bool = False  # whether none of its runs proves a violation
+    unproved_runs: list[int] = []  # those that prove none, if others do
 
     @property
     def title(self) -> str:
@@ -82,6 +83,8 @@ def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGro
     decided = experiment.needs.expand() if experiment else frozenset()
     leads = [lead for lead in learned.evidence.leads if lead.condition not in decided]
     example = example or own[min(own)]
+    unproved = [number for number in own if learned.sightings[str(number)].is_unexplained]
+    is_unexplained = len(unproved) == len(own)
     return RunGroup(
         learned.signature,
         list(own),
@@ -92,5 +95,6 @@ def _make_group(learned: LearnedFailure, results: Sequence[RunResult]) -> RunGro
         learned.came_without,
         [f"may need {lead.condition.describe()}: {lead.counts} (not yet confirmed)" for lead in leads],
         is_primary=learned.signature not in list(select_failures(example.findings))[1:],
-        is_unexplained=all(learned.sightings[str(number)].is_unexplained for number in own),
+        is_unexplained=is_unexplained,
+        unproved_runs=[] if is_unexplained else unproved,
     )

@@ -34,7 +34,10 @@ def print_latest_run(results: Sequence[RunResult], *, with_passes: bool) -> None
     earlier_titles = {group.title for group in summarize_groups(results[:-1]) if group.runs} if groups else set()
     new_titles = [group.title for group in own_groups if group.title not in earlier_titles]
     if own_groups and not new_titles:
-        repeats = [f"{group.title}, as in run {group.runs[0]}" for group in own_groups]
+        repeats = [
+            f"{group.title}, {'perhaps ' if number in group.unproved_runs else ''}as in run {group.runs[0]}"
+            for group in own_groups
+        ]
         print_verdict(result.outcome, f"run {number}: {'; '.join(repeats)}; {relative_to_cwd(Path(result.run))}")
     else:
         _explain_run(number, result, new_titles if earlier_titles else ())
@@ -66,6 +69,8 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
     for group in summarize_groups(results):
         runs = _format_run_numbers(group.runs) if group.runs else "in an experiment"
         details.append(f"{runs}: {group.title}")
+        if group.unproved_runs:
+            details.append(f"    not proved in {_format_run_numbers(group.unproved_runs)}; the cause may differ there")
         details += [f"    {line}" for line in (*group.evidence, *group.leads)]
         if group.experiment:
             details += [f"    {line}" for line in group.experiment.list_lines_without(group.needs)]

@@ -10,6 +10,7 @@ from splitbrain.harness.campaigns import jobs
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.cluster import OperationAttempt
+from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
@@ -56,7 +57,7 @@ def name_failures(findings):
 
 
 @pytest.mark.slow
-def test_second_standstill_of_a_series_gets_only_the_recovery_timeout_and_proves_nothing(run_store, tmp_path):
+def test_second_standstill_of_a_series_gets_only_the_recovery_timeout_and_proves_nothing(run_store, tmp_path, capsys):
     first, first_seconds = run_store()
     second, second_seconds = run_store(earlier_results=[first])
     assert (name_failures(first.findings), name_failures(second.findings)) == (PROVEN, UNPROVEN)
@@ -64,6 +65,12 @@ def test_second_standstill_of_a_series_gets_only_the_recovery_timeout_and_proves
     assert 22 <= second_seconds < 23
     assert "may only recover slowly" in second.reasons[0]
     assert name_failures(analyze_run(read_run_log(tmp_path / second.run)).findings) == UNPROVEN
+
+    for later, is_doubted in ((second, True), (first, False)):
+        print_latest_run([first, later], with_passes=False)
+        print_results_of_runs([first, later])
+        printed = " ".join(capsys.readouterr().out.split())
+        assert ("perhaps as in run 1" in printed, "not proved in run 2" in printed) == (is_doubted, is_doubted)
 
 
 def test_store_that_is_back_within_the_timeout_has_no_failure(run_store):
