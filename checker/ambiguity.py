@@ -19,6 +19,7 @@ from .formats.http_status import is_http_status_field_name
 from .formats.tabular.cell_parsing import is_failure_word, strip_and_lowercase_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .ignored_input import IgnoredKind
+from .joined_values import iter_readings
 from .models.base import Model, ModelError
 from .models.catalog import list_other_models_fitting_history, make_model
 from .models.counters import is_marked_final
@@ -30,6 +31,7 @@ from .models.revisions.version_examples import pick_examples
 from .models.revisions.version_fields import FIELDS, VersionLayout, is_error_field_set
 from .models.revisions.versioned import Versioned
 from .models.unknown_initial_value import UnknownInitModel
+from .models.user_model_validation import is_builtin_model
 from .questions import Answer, format_field_options, make_failure_answers, make_field_answer, make_model_answer
 from .regular.model import ReadAfterWrite
 from .regular.siblings import may_return_siblings
@@ -126,6 +128,8 @@ _DETAIL_WORDS = frozenset(
 """Words that show that a field is not the operation's key, but only a detail of the request or the response."""
 _STATUS_FIELDS = frozenset({"ok", "success", "succeeded", "successful", "code"})
 _ERROR_FIELDS = frozenset({"err", "error", "exception"})
+_READS = frozenset({"read", "get"})
+_WRITES = frozenset({"write", "put", "set", "append", "add"})
 _ENTRY_CLAUSES = {"key": "is the key", "value": "is the stored value", "ignored": "is set by the store"}
 _STRICTER_MODELS = {"mutex": ("owner-lock",)}
 """Maps a model that the checker may guess to common models that have the same operations but stricter rules."""
@@ -144,6 +148,31 @@ def reject_if_ignored_field_changes_verdict(
         if ignored.kind == IgnoredKind.FIELD:
             _reject_possible_key_field(history, ignored.name, model, meter, verdict)
             _reject_possible_status_field(history, ignored.name, model, meter, verdict)
+            _reject_possible_value_field(history, ignored.name, model, meter, verdict)
+
+
+def _reject_possible_value_field(
+    history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict
+) -> None:
+    """If no write has a value or no read has a result, they may be in a field with an unusual name."""
+    if not is_builtin_model(model) or not {*_READS, *_WRITES, "cas", "delete"}.issuperset(history.functions()):
+        return
+    lacks_values = all(op.value is None for op in history if op.f in _WRITES)
+    may_be_value = _DETAIL_WORDS.difference(["value", "result"]).isdisjoint(_split_name_into_words(name))
+    if lacks_values and may_be_value and any(op.f in _WRITES and name in (op.fields or ()) for op in history):
+        role, problem = "value", "no update has a value"
+    elif verdict.verdict == INVALID and all(op.result is None for op in history if op.f in _READS):
+        role, problem = "result", "no read has a result"
+        filled = (
+            msgspec.structs.replace(op, result=_get_field_value(op, name)) if op.f in _READS else op for op in history
+        )
+        if not _has_opposite_verdict(History(filled), model, meter, verdict):
+            return
+    else:
+        return
+    raise HistoryError(f"{problem}, unless it is in the field {name!r}: choose with --field NAME=ROLE").with_answers(
+        make_field_answer(f"if {name!r} is the {role}", role, name), make_field_answer("if it is not", "ignored", name)
+    )
 
 
 def _reject_possible_key_field(history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
@@ -242,6 +271,13 @@ def compare_with_other_models(
                 f"{_format_explanation_suffix(invalid, f'For {invalid.model}')}"
             ).with_answers(make_model_answer(verdict.model), make_model_answer(name))
     _reject_if_reads_may_be_siblings(history, verdict)
+    for reading in iter_readings(split_keys_from_values(history)) if verdict.verdict == INVALID else ():
+        if _has_opposite_verdict(reading.history, make_model(reading.model), meter, verdict):
+            raise ModelError(
+                f"the history is invalid for model {verdict.model}, but may be valid if {reading.condition}."
+                f" In that case, {reading.remedy}; otherwise choose with --model"
+                f"{_format_explanation_suffix(verdict, f'For {verdict.model}')}"
+            ).with_answers(make_model_answer(verdict.model))
     return verdict
 
 

@@ -22,12 +22,15 @@ from .ambiguity import (
 )
 from .budget import Budget, BudgetMeter, OutOfBudgetError
 from .check import Interrupted, check, find_linearization_witness
+from .dropped_fields import reject_repeated_conditions, reject_unused_roles
 from .expiry_hints import compare_with_expiry
 from .formats import history_loader
 from .history import History, HistoryError, Op
+from .late_values import use_late_values
 from .models.base import Model, ModelError, Start
 from .models.catalog import find_declared_model, infer_model_name, make_model
 from .models.operation_name_aliases import normalize_function_name
+from .models.user_model_validation import is_builtin_model
 from .questions import Answer
 from .scheduling.scheduler import Progress
 from .unused_fields import drop_fields_used_by_fate
@@ -38,6 +41,7 @@ INTERRUPTED_REASON = "interrupted before anything was decided"
 ORDERS = (EVENTS, TIME) = ("events", "time")
 """The values of `--order`: a history is ordered either by the sequence of its events or by their timestamps."""
 
+_PLAIN_MODELS = (None, "register", "cas-register", "key-value", "kv", "append", "grow-only-set", "set-full")
 _BYTES_PER_UNIT = {
     "": 1,
     "b": 1,
@@ -100,6 +104,8 @@ def check_file(
         if order == TIME:
             history = timestamp_order.reorder_by_time(history)
         model = model or find_declared_model(history)
+        if _may_have_late_values(model, options):
+            history = use_late_values(_normalize_function_names(history, None))
         history, chosen_model = _choose_model(history, model, init, options)
         meter = BudgetMeter(budget)
         verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
@@ -107,6 +113,7 @@ def check_file(
         reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
         verdict = _reconsider_fields(history, chosen_model, meter, verdict, fields or {})
         if model is None:
+            reject_repeated_conditions(history, verdict)
             verdict = compare_with_other_models(history, verdict, meter, init, options)
         time_warnings = _check_timestamps(history, chosen_model, meter, verdict, order)
         verdict.warnings = [*history.warnings, *time_warnings, *verdict.warnings]
@@ -119,10 +126,17 @@ def check_file(
     return verdict
 
 
+def _may_have_late_values(model: str | Model | None, options: Mapping[str, Any] | None) -> bool:
+    """Other models give the result of an update a meaning of their own, and so does `--meaning`."""
+    name = model.name if isinstance(model, Model) and is_builtin_model(model) else model
+    return name in _PLAIN_MODELS and not (options or {}).get("meaning")
+
+
 def _reconsider_fields(
     history: History, model: Model, meter: BudgetMeter, verdict: Verdict, fields: Mapping[str, str]
 ) -> Verdict:
     """Takes into account the fields and entries that the model does not know, but that bear on a violation."""
+    reject_unused_roles(verdict, fields)
     verdict = compare_with_unwrapped_values(history, model, meter, verdict, fields)
     verdict = compare_with_expiry(history, model, meter, verdict, fields)
     if verdict.fate is not None:

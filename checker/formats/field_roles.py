@@ -48,9 +48,9 @@ _STANDARD_NAMES = {
     "function": "f",
     RESULT_OR_STATUS: RESULT_OR_STATUS,
 }
-_VERSION_ROLES = ("version", "revision", "etag", "if-match", "if-none-match")
+VERSION_ROLES = ("version", "revision", "etag", "if-match", "if-none-match")
 _OUTCOME_ROLES = ("fail-if-set", "info-if-set", "fail-unless-ok", "info-unless-ok")
-_COMMON_ROLES = ("ignored", "key", "http-status", *_VERSION_ROLES, *_OUTCOME_ROLES)
+_COMMON_ROLES = ("ignored", "key", "http-status", *VERSION_ROLES, *_OUTCOME_ROLES)
 _FIELD_ROLES = (*_STANDARD_NAMES, *_COMMON_ROLES)
 _ENTRY_ROLES = ("value", "data", *_COMMON_ROLES)
 _MAX_LISTED_NAMES = 30
@@ -87,7 +87,7 @@ class FieldRoles:
 
     @property
     def has_versions(self) -> bool:
-        return any(role in _VERSION_ROLES for role in self.roles.values())
+        return any(role in VERSION_ROLES for role in self.roles.values())
 
     def rename_columns(self, header: Iterable[Any]) -> list[Any]:
         """Renames a table's columns. One that would compete with a declared column for its role becomes an extra."""
@@ -221,7 +221,7 @@ class FieldRoles:
                 if found[0] is not None:
                     contents[name] = found[0]
         for name, content in contents.items():
-            if self.roles[name] in {*_VERSION_ROLES, "http-status"}:
+            if self.roles[name] in {*VERSION_ROLES, "http-status"}:
                 record[self.roles[name].replace("-", "_")] = content
         return contents
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from itertools import islice
 from typing import Any
 
-from ..history import History, HistoryError
+from ..history import OK, History, HistoryError
 from ..leases.model import TIMER_FUNCTIONS, Leases
 from ..ordered.model import Ordered
 from ..questions import make_model_answer
@@ -196,6 +196,7 @@ def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
     # Prefer models that use exactly these function names. Try aliases only if there is no such model.
     names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     if not names:
+        del models[KeyValueStrings.name]  # With its aliases, only the values tell it from key-value.
         names = [name for name in models if _accepted_functions(name).issuperset(functions)]
     # Prefer models that check each key separately. Transaction models also have functions named read and write, but
     # they would mistake plain values for transactions.
@@ -235,6 +236,8 @@ def infer_model_name(history: History) -> str:
         advice = _advice_for_unknown_functions(functions)
         raise ModelError(f"no model knows all functions of this history ({function_list}): {advice}")
     history = split_keys_from_values(history)
+    if "append" in functions and _holds_strings(history):
+        return KeyValueStrings.name
     sample = history
     if len(candidates) == 1:
         sample = History(islice(history, _SAMPLE_SIZE))
@@ -268,6 +271,18 @@ def infer_model_name(history: History) -> str:
         "but the responses do not fit it: "
         f"expected --model with one of {', '.join(usable or [*candidates, *fallbacks])}"
     ).with_answers(*map(make_model_answer, usable))
+
+
+def _holds_strings(history: History) -> bool:
+    first_result = next((op.result for op in history if op.f in {"read", "get"} and op.result is not None), None)
+    return isinstance(first_result, str) and _accepts_history(KeyValueStrings.name, history)
+
+
+def _reads_missing_keys_as_empty(history: History) -> bool:
+    if not _holds_strings(history):
+        return False
+    results = {op.result for op in history if op.f in {"read", "get"} and op.type == OK}
+    return "" in results and None not in results and all(op.value != "" for op in history)
 
 
 def _has_writes_with_timers(history: History) -> bool:
@@ -304,6 +319,8 @@ def list_other_models_fitting_history(name: str, history: History) -> list[str]:
     """
     if name == Versioned.name and may_version_field_be_unrelated_to_keys(history):
         return [other for other in _UNVERSIONED_MODELS if _accepts_history(other, history)]
+    if name in {"cas-register", "key-value"} and _reads_missing_keys_as_empty(history):
+        return [KeyValueStrings.name]
     preferred = find_models_supporting_functions(history.functions())
     others = [other for other in _ALTERNATIVES.get(name, ()) if other in preferred or make_model(other).suits(history)]
     return [other for other in others if _accepts_history(other, history)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any
@@ -17,6 +18,8 @@ from .micro_operations import READS
 _READS = frozenset({"read", "get"})
 _OBSERVATIONS = _READS | {"head", "contains", "range", "dequeue", "pop", "poll", "receive", "drain", "release"}
 """The functions that do not count as updates, because they only read or undo the effects of other functions."""
+_FEW_SHARE = 0.1
+_MIN_OPERATIONS = 20
 _BATCH_SIZE = 64
 """Values are flattened in batches this small, so that they are freed before the garbage collector scans them."""
 
@@ -26,7 +29,9 @@ def collect_history_warnings(history: History, model: Model, *, is_invalid: bool
 
     Warnings about poor test coverage are left out if the history is invalid, because the test did find a violation.
     """
-    coverage_warnings = [] if is_invalid else _coverage_warnings(history, model)
+    coverage_warnings = (
+        [] if is_invalid else _coverage_warnings(history, model) or _warn_of_few_successes(history, model)
+    )
     return [*coverage_warnings, *_key_type_warnings(history), *model.remarks(history)]
 
 
@@ -124,6 +129,26 @@ def _coverage_warnings(history: History, model: Model) -> list[str]:
     return []
 
 
+def _warn_of_few_successes(history: History, model: Model) -> list[str]:
+    """A refusal that says something about the state, such as that of a cas, is as good as a success."""
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        totals, successes = (
+            Counter(dict(zip(columns.names, np.bincount(codes).tolist(), strict=False)))
+            for codes in (columns.f, columns.f[columns.type == OK_CODE])
+        )
+    else:
+        totals, successes = Counter(op.f for op in history), Counter(op.f for op in history if op.type == OK)
+    for noun, functions in {"operations": set(totals), "updates": set(totals) - _OBSERVATIONS, "reads": _READS}.items():
+        total, succeeded = (sum(counts[f] for f in functions) for counts in (totals, successes))
+        if total < _MIN_OPERATIONS or succeeded > _FEW_SHARE * total:
+            continue
+        refused = sum(op.f in functions and op.type == FAIL and model.observes(op) for op in history)
+        if succeeded + refused <= _FEW_SHARE * total:
+            return [f"only {succeeded:,} of {total:,} {noun} succeeded, so the verdict says little"]
+    return []
+
+
 def _may_write(transaction: Op) -> bool:
     """Returns whether the transaction might write. If its value is not a list of steps, it is assumed to write."""
     if not isinstance(transaction.value, list | tuple):
@@ -153,12 +178,12 @@ def _key_type_warnings(history: History) -> list[str]:
 
 
 def iter_nested_scalars(value: Any) -> Iterator[Hashable]:
-    """Yields the numbers, strings and booleans in a nested value.
+    """Yields the numbers, strings and booleans in a nested value, but not the keys of maps, which JSON makes strings.
 
     Each is converted with `freeze`, because Python would otherwise treat True and 1 as equal.
     """
     if isinstance(value, Mapping):
-        value = [*value, *value.values()]
+        value = list(value.values())
     if isinstance(value, list | tuple | set | frozenset):
         for item in value:
             yield from iter_nested_scalars(item)

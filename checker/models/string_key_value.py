@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Any
+from typing import Any, ClassVar
 
 from ..history import OK, History, Op
 from .base import BuiltInModel, Model, State
@@ -25,6 +25,7 @@ reads as the empty string.
     expected_init = "a string"
     init: State = ""
     functions = frozenset({"get", "put", "append", "delete", "cas"})
+    aliases: ClassVar[Mapping[str, str]] = {"read": "get", "write": "put", "set": "put"}
 
     def parse_initial_value(self, init: Any) -> State | None:
         if isinstance(init, str):

@@ -19,6 +19,7 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
+from splitbrain.checker.dropped_fields import reject_unused_roles
 from splitbrain.checker.file_check import (
     check_file,
     parse_memory_size,
@@ -316,6 +317,7 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
         copy, replace(settings, format=copy.suffix[1:], fields=fields), original_file=file
     )
     with _add_file_name_to_errors(file, settings):
+        reject_unused_roles(result.verdict, settings.fields)
         report_data_lost_in_format_conversion(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options
         )

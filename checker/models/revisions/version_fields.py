@@ -66,6 +66,7 @@ _CANONICAL_NAMES = {
     for name in (*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES, *_VALUE_NAMES, "key")
     for spelling in list_case_style_variants(name)
 } | {"eTag": "etag"}
+MATCH_FIELDS = frozenset(spelling for spelling, name in _CANONICAL_NAMES.items() if name in _MATCH_NAMES)
 _PROTOCOL_NAMES = frozenset({*VERSION_NAMES, *_MATCH_NAMES, *_NONE_MATCH_NAMES, *_STATUS_NAMES})
 FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.items() if name in _PROTOCOL_NAMES)})
 """The names of the non-standard event fields that `VersionLayout` reads.

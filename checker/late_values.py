@@ -1,0 +1,92 @@
+"""Handles updates whose value is only in their completion, as when the client or the store chooses it.
+
+Models take an update's value from its invocation. So each such *late* update would write nil, and a store that lost all
+of them would pass. A completion may also hold a revision or the old value, so the values count only once a read has
+returned one of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from .history import INFO, OK, ColumnarOperations, History, HistoryError, Op
+from .history_columns import OK_CODE
+from .models.history_warnings import iter_nested_scalars
+from .models.results.meanings import parse_success_flag
+from .questions import Answer
+from .value_interning import NONE_CODE
+
+_UPDATES = frozenset({"write", "put", "set", "append", "add", "cas"})
+_READS = frozenset({"read", "get"})
+
+
+def use_late_values(history: History) -> History:
+    """Moves them into the invocations. Raises `HistoryError` if that would be a guess."""
+    late = _list_late_updates(history)
+    if not late:
+        return history
+    first, functions = late[0], {op.f for op in late}
+    problem = f"this {first.f} has its value only in its completion"
+    remedy = "record each value in the invocation"
+    if unknown := next((op for op in history if op.type == INFO and op.f in functions and _has_gap(op.value)), None):
+        raise HistoryError(
+            f"{problem}, so nothing shows what the indeterminate {unknown.f} of process {unknown.process}"
+            f" may have written: {remedy}",
+            first.line,
+        )
+    requested = {leaf for op in history for leaf in iter_nested_scalars(op.value)}
+    values = {leaf for op in late for leaf in iter_nested_scalars(op.result)} - requested
+    if all(values.isdisjoint(iter_nested_scalars(op.result)) for op in history if op.f in _READS):
+        meanings = ",".join(f"{f}=ignored" for f in sorted(functions))
+        raise HistoryError(
+            f"{problem}, and no read returned such a value. Either all were lost, or they are no values: {remedy}",
+            first.line,
+        ).with_answers(Answer(f"if {first.f} really writes nil", ["--meaning", meanings]))
+    filled = {op.invoked: replace(op, value=op.result) for op in late}
+    result = History(filled.get(op.invoked, op) for op in history).with_notes_of(history)
+    result.warnings.append(f"the values of {' and '.join(sorted(functions))} were taken from the completions")
+    return result
+
+
+def _list_late_updates(history: History) -> list[Op]:
+    """Returns none unless all other updates repeat their value in their completion."""
+    functions = set(history.functions())
+    if not functions <= _UPDATES | _READS | {"delete"} or functions.isdisjoint(_READS):
+        return []
+    late = []
+    for op in _iter_updates_with_results(history):
+        if not _fills_gaps(op.result, op.value) or parse_success_flag(op.result) is not None:
+            return []
+        late.append(op)
+    for op in history if late else ():
+        is_silent = op.f in _UPDATES and op.type == OK and op.result is None and op.value is not None
+        # An add without an amount counts, and one that returns a row is that of the model `monotonic`.
+        is_other_add = "add" in functions and isinstance(op.result, int if op.f in _READS else Mapping)
+        if is_silent or is_other_add:
+            return []
+    return late
+
+
+def _iter_updates_with_results(history: History) -> Iterable[Op]:
+    operations: Iterable[Op] = history
+    if isinstance(history.operations, ColumnarOperations):
+        columns = history.columns
+        is_update = np.array([name in _UPDATES for name in columns.names], np.bool_)[columns.f]
+        differs = (columns.type == OK_CODE) & (columns.result != NONE_CODE) & (columns.result != columns.value)
+        operations = (history.operations[row] for row in np.flatnonzero(is_update & differs).tolist())
+    return (op for op in operations if op.f in _UPDATES and op.type == OK and op.result not in (None, op.value))
+
+
+def _fills_gaps(result: Any, value: Any) -> bool:
+    """For example, ["x", 5] fills the gap of ["x", nil]."""
+    if isinstance(value, list) and isinstance(result, list) and len(value) == len(result):
+        return all(map(_fills_gaps, result, value))
+    return value is None or bool(value == result)
+
+
+def _has_gap(value: Any) -> bool:
+    return value is None or (isinstance(value, list) and any(map(_has_gap, value[-1:])))
