@@ -44,8 +44,9 @@ jobs:
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: splitbrain-
 
+      # A cancelled job signals only its shell. With `exec`, the campaign stops and writes its summary.
       - name: Run the campaign
-        run: .splitbrain/splitbrain campaign nightly.toml --github # EDIT: your campaign's file
+        run: exec .splitbrain/splitbrain campaign nightly.toml --github # EDIT: your campaign's file
 
       - uses: actions/cache/save@v5
         if: always()

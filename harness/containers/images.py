@@ -156,7 +156,7 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
     try:
         for event in engine.api.build(**build_options, tag=tag, rm=True, forcerm=True, decode=True):
             output_lines += ANSI_COLOUR_CODE.sub("", str(event.get("stream", ""))).splitlines()
-            error_lines += str(event.get("error", "")).splitlines()
+            error_lines += str(event.get("errorDetail", {}).get("message") or event.get("error", "")).splitlines()
     except RequestException as error:
         raise ClusterError(f"the image {tag} could not be built: {format_engine_error(error)}") from error
     if not error_lines:

@@ -91,7 +91,9 @@ class CrashPointNamer:
                 return None
             exists = os.path.lexists(self._data_folder / relative_path)
             kind: str | None = signature.kind
-            if kind == "open":
+            if kind == "open" and read_open_flags(listener, call) & os.O_TMPFILE == os.O_TMPFILE:
+                kind, exists, relative_path = "create", False, relative_path / "(unnamed)"
+            elif kind == "open":
                 kind = _call_kind_of_open(listener, call, exists=exists)
         except (OSError, OverflowError):
             # A dead process or an invalid call changes no file. `MemoryAccess` has recorded a refusal.

@@ -23,7 +23,6 @@ from splitbrain.harness.disk.disk_fault_interface import WriteCounts
 from splitbrain.harness.disk.durable_directory_entries import Inode, inode_from_stat_result
 from splitbrain.harness.disk.sync_syscalls import IOVEC, UIO_MAXIOV
 from splitbrain.harness.disk.syscall_arguments import (
-    INT_MASK,
     borrow_descriptor,
     build_proc_fd_path,
     get_written_fd,
@@ -33,7 +32,7 @@ from splitbrain.harness.process.seccomp import ALL_WRITE_SYSCALLS, WRITE_SYSCALL
 
 BLOCK_BYTES = 4096
 FILLING_SECONDS = 0.3  # how long the disk waits for a write that can be cut short
-FALLOC_FL_KEEP_SIZE = 1
+FALLOC_FL_PUNCH_HOLE, FALLOC_FL_COLLAPSE_RANGE = 2, 8
 # Before Linux 5.19, a signal can restart a call after the daemon has written its first part.
 CAN_CUT_WRITES = tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= (5, 19)
 
@@ -73,7 +72,7 @@ class WriteErrors:
             return self._try_fail_write(listener, call)
         if call.name == "io_submit":
             return self._try_fail_aio(listener, call)
-        frees_space = call.name == "fallocate" and call.arguments[1] & INT_MASK > FALLOC_FL_KEEP_SIZE
+        frees_space = call.name == "fallocate" and call.arguments[1] & (FALLOC_FL_PUNCH_HOLE | FALLOC_FL_COLLAPSE_RANGE)
         if self.error != errno.ENOSPC or self._has_room() or frees_space:
             return False
         point = self._namer.crash_point_of_call(listener, call)
@@ -95,7 +94,8 @@ class WriteErrors:
         if (point := self._namer.name_write(call, fd)) is None:
             return False
         status = os.stat(build_proc_fd_path(call, fd))  # noqa: PTH116 - pathlib is slow.
-        if not stat.S_ISREG(status.st_mode):
+        is_empty = call.name in {"write", "pwrite64"} and not call.arguments[2]
+        if is_empty or not stat.S_ISREG(status.st_mode):
             return False
         if not self.error:
             self.counts.later += 1

@@ -72,7 +72,6 @@ class DaskPool(WorkerPool):
         """Connects to the scheduler. Raises `ClusterError` if it cannot be reached."""
         self._timeout_seconds = timeout_seconds
         distributed = install_and_import("distributed", log_message)
-        install_and_import("cloudpickle", log_message).register_pickle_by_value(dask_task)
         try:
             self._client = distributed.Client(address, timeout=10, set_as_default=False)
         except (OSError, ValueError) as error:

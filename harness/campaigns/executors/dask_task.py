@@ -1,7 +1,7 @@
 """The task that a Dask worker runs for each job: it unpacks the source tree and runs the job in a subprocess.
 
-This module may import only the standard library. It is pickled by value and sent to workers that may have another
-revision of Splitbrain, or none at all.
+Dask sends the task by name, so a worker runs this module from its own installation, which may be another revision.
+Only the subprocess runs the campaign's code. So keep the task's arguments, and import only the standard library.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def _make_private_folder() -> Path:
 
 def _zip_folder(folder: Path) -> bytes:
     buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
         for path in sorted(folder.rglob("*")):
             if path.is_file() and not path.is_symlink():
                 archive.write(path, path.relative_to(folder))

@@ -109,6 +109,14 @@ def test_disk_fills_up_with_a_short_write_and_later_has_room(disks, evaluate, wr
     assert (counts.first_call, counts.short, counts.failed, counts.later) == ("write log", 1, 3, 1)
 
 
+def test_full_disk_fails_only_the_calls_that_need_space(disks, evaluate):
+    disks.begin_write_errors("n1", errno.ENOSPC, 0)
+    wait_until(lambda: evaluate("os.write(fd, b'abcdef')") == -errno.ENOSPC)
+    zero_range, punch_hole = (f"ctypes.CDLL(None).fallocate(fd, {mode}, 8192, 8192)" for mode in (16, 3))
+    assert evaluate("os.open('.', os.O_TMPFILE | os.O_RDWR)") == -errno.ENOSPC
+    assert [evaluate(call) for call in (zero_range, punch_hole, "os.write(fd, b'')")] == [-1, 0, 0]
+
+
 def test_writes_fail_and_those_of_aio_at_their_completion(disks, evaluate):
     assert evaluate("write_with_aio(b'one')") == 3
     disks.begin_write_errors("n1", errno.EIO, 0.01)

@@ -1,4 +1,4 @@
-"""Tests that a worker imports source code only from a folder that no other user can change."""
+"""Tests how a worker unpacks the source code, and packs a run."""
 
 import io
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.campaigns.executors.dask_task import _unpack_source_tree
+from splitbrain.harness.campaigns.executors.dask_task import _unpack_source_tree, _zip_folder
 
 
 @pytest.fixture(autouse=True)
@@ -36,3 +36,9 @@ def test_folder_that_others_can_change_is_refused(tmp_path: Path, monkeypatch: p
         folder.symlink_to(folder.rename(tmp_path / "elsewhere"))
     with pytest.raises(PermissionError, match="TMPDIR"):
         _unpack_source_tree(b"", "digest")
+
+
+def test_file_from_before_1980_is_packed(tmp_path):
+    (tmp_path / "from-an-image").touch()
+    os.utime(tmp_path / "from-an-image", (0, 0))
+    assert zipfile.ZipFile(io.BytesIO(_zip_folder(tmp_path))).namelist() == ["from-an-image"]
