@@ -120,7 +120,7 @@ def summarize_end_state(run: RunFiles, incident: Incident) -> Iterator[str]:
 
 
 def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
-    """Says what each node had in its final read, or else in its last response since the violation."""
+    """Says what each node returned in its final read, or else in its last response since the violation."""
     if not any(response.event.node for response in fate.last_responses):
         return  # The key was not traced, or the clients name no nodes. The nodes may well have been read.
     wrong_ns = fate.first_wrong.return_time or 0
@@ -140,16 +140,13 @@ def _describe_last_responses(run: RunFiles, fate: Fate) -> Iterator[str]:
 
 
 def _describe_final_state(response: LastResponse, fate: Fate) -> str:
-    if not response.is_final:
-        state = {True: "had the update", False: "lacked the update", None: f"showed {response.value}"}[
-            response.has_update
-        ]
-        return f"{state} when last read, at {format_time(response.event.return_time or 0)}"
+    """A node may forward its reads, so its response does not show what the node itself had."""
+    state = f"answered {'with' if response.has_update else 'without'} the update"
     if response.has_update is None:
-        return f"returned {response.value}"
-    if response.has_update:
-        return "had the update"
-    return "still lagged" if fate.anomaly is Anomaly.STALE else "lacked the update"
+        state = f"returned {response.value}"
+    if not response.is_final:
+        return f"{state} when last read, at {format_time(response.event.return_time or 0)}"
+    return f"still {state}" if response.has_update is False and fate.anomaly is Anomaly.STALE else state
 
 
 def _observe_earlier_wrong(fate: Fate, start_ns: int) -> Observation | None:

@@ -14,6 +14,7 @@ from itertools import islice
 
 import msgspec
 
+from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.faults.catalog import explain_fault
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.process.hold_records import describe_places
@@ -93,6 +94,7 @@ def tell_story(run: RunFiles) -> Story | None:
     events = [
         *(f"{format_time(at_ns)}: {text}." for at_ns, text in observations),
         *summarize_end_state(run, incident),
+        *_list_earlier_crashes_of_writer(run, incident, all_steps, told),
         *islice(_describe_other_failures(run, incident, all_steps, told), MAX_OTHER_FAILURES),
         *_explain_faults(run, [*told, *further]),
         *_list_caveats(run, told),
@@ -151,6 +153,25 @@ def _list_further_steps(
     return [
         step for step in steps if step not in named and (step.touches(incident.witness) or step.effect is Effect.ADMIN)
     ]
+
+
+def _list_earlier_crashes_of_writer(
+    run: RunFiles, incident: Incident, all_steps: Sequence[FaultStep], told: Sequence[FaultStep]
+) -> Iterator[str]:
+    """A crash can leave a node with another state than its peers', which shows only once another node leads."""
+    if not (incident.update and incident.update.type == "ok" and incident.symptom is Symptom.WRONG_STATE):
+        return
+    node = incident.writer
+    times_ns = [
+        step.start_ns for step in all_steps if step.takes_nodes_down and node in step.nodes and step not in told
+    ]
+    times_ns += [
+        event["t"] for event in run.cluster_events if event.get("kind") in EXIT_EVENTS and event.get("node") == node
+    ]
+    if times := [format_time(at_ns) for at_ns in sorted(times_ns) if 0 <= at_ns < incident.update.start_ns]:
+        count = f" {len(times)} times, last" if len(times) > MAX_TOLD_STEPS else ""
+        latest = join_with_and(times[-MAX_TOLD_STEPS:])
+        yield f"Before it acknowledged the update, {node} had gone down{count} at {latest}."
 
 
 def _describe_earlier_violation(

@@ -169,7 +169,8 @@ def test_only_final_reads_say_what_a_node_has_at_the_end(load):
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response["is_final"] = response["event"]["node"] == "n2"
     assert tell_story(run).lines[-1] == (
-        "At the end: n2 lacked the update; n1 lacked the update when last read, at 9.110 s; n3 served no final read."
+        "At the end: n2 answered without the update; n1 answered without the update when last read, at 9.110 s;"
+        " n3 served no final read."
     )
 
 
@@ -177,14 +178,14 @@ def test_last_response_is_told_even_if_it_cannot_show_the_update(load):
     run = load(LOST_WRITE)
     for response in run.invalid_verdict["fate"]["last_responses"]:
         response.update(is_final=False, has_update=None, value="7")
-    assert "n1 showed 7 when last read, at 9.110 s" in tell_story(run).lines[-1]
+    assert "n1 returned 7 when last read, at 9.110 s" in tell_story(run).lines[-1]
 
 
 def test_wrong_response_can_be_the_last_one_of_its_node(load):
     run = load(LOST_WRITE)
     fate = run.invalid_verdict["fate"]
     fate["last_responses"] = [{"event": fate["first_wrong"], "value": "1", "has_update": False, "is_final": False}]
-    assert "lacked the update when last read, at" in tell_story(run).lines[-1]
+    assert "without the update when last read, at" in tell_story(run).lines[-1]
 
 
 def test_nodes_are_not_called_unobserved_if_the_key_was_not_traced(load):
@@ -673,3 +674,9 @@ def test_line_of_every_start_is_quoted_from_the_start_that_failed(load):
     logs = {"n2": [(3.5, "INFO recovering"), (5.5, "INFO recovering")]}
     run = add_exit(load(LOST_WRITE[:2], crash("n2", 5, lost=["log"], kills=[("n2", 3)]), logs=logs), "n2", 6, "")
     assert [line.at_ns / SECOND for line in tell_story(run).quotes] == [5.5]
+
+
+@pytest.mark.parametrize("node, is_listed", [("n1", True), ("n3", False)])
+def test_loss_lists_the_earlier_crashes_of_the_node_that_acknowledged(load, node, is_listed):
+    lines = tell_story(load(LOST_WRITE, kill(node, 0.3), power_cut(2.5, n1=["wal"]))).lines
+    assert ("Before it acknowledged the update, n1 had gone down at 0.300 s." in lines) == is_listed
