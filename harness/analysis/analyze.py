@@ -172,7 +172,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     excused = _list_excused_crashes(crashes.excused, findings)
     symptoms: list[Finding] = []
     if any(finding.is_failure for finding in findings):
-        facts = collect_run_facts(log, findings)
+        facts = collect_run_facts(log, findings, crashes.logged)
         findings, symptoms = separate_symptoms(name_damage(findings, facts), facts)
     if outcome == Outcome.VIOLATION:
         findings = _add_notes(log, findings)

@@ -10,10 +10,12 @@ from splitbrain.harness.diagnosis.error_signature import mask_crash_message
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.nodes.crash_kinds import find_exit_signal
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
+from splitbrain.harness.nodes.crashes.site import list_call_path
 from splitbrain.harness.nodes.error_lines import CRASH_LINE, shorten_for_quoting
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_strong_secrets
 
-MAX_LAST_WORDS = 10
+MAX_DETAILS = 10
+SOURCE_LINE = re.compile(r"[^/]+?\.\w+:\d+")
 FOLDERS = re.compile(r"(?<![\w/])/\S*/")
 # Without debug information, only its line may tell one Rust panic from another.
 NUMBERS = re.compile(r"(?<!\.rs:)\b\w*\d\w*(?:[ ,.:/+-]+\w*\d\w*)*")
@@ -44,7 +46,16 @@ def name_site(crash: Crash) -> str:
 def add_crash_details(finding: Finding, first: Crash, *repeats: Crash) -> Finding:
     last_words = dict.fromkeys(_mask_last_words(crash) for crash in (first, *repeats) if not crash.is_identified)
     stack = tuple(mask_secrets(str(frame)) for frame in first.stack)
-    return replace(finding, stack=stack, last_words=tuple(last_words)[:MAX_LAST_WORDS])
+    paths = dict.fromkeys(filter(None, map(_format_call_path, (first, *repeats))))
+    return replace(
+        finding, stack=stack, last_words=tuple(last_words)[:MAX_DETAILS], call_paths=tuple(paths)[:MAX_DETAILS]
+    )
+
+
+def _format_call_path(crash: Crash) -> tuple[str, ...]:
+    """Only a source line is the same for each start of a build."""
+    frames = (replace(frame, place="".join(SOURCE_LINE.findall(frame.place))) for frame in list_call_path(crash))
+    return tuple(mask_secrets(str(frame)) for frame in frames)
 
 
 def _mask_last_words(crash: Crash) -> str:

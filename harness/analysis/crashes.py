@@ -25,6 +25,7 @@ class CrashCheck(NamedTuple):
     excused: list[ExcusedCrash]
     error_ranges: list[tuple[Path, int, int]]  # see `LogCheck`
     has_ended_run: bool
+    logged: list[Finding]  # see `LogCheck.occurrences`
 
 
 def check_crashes(log: RunLog) -> CrashCheck:
@@ -41,7 +42,13 @@ def check_crashes(log: RunLog) -> CrashCheck:
         findings = causes + [
             replace(each, evidence=f"{each.evidence}\nthe cluster did not come up") for each in findings
         ]
-    return CrashCheck(findings, [*list_excused_exits(exits), *logs.excused], logs.error_ranges, exits.has_ended_run())
+    return CrashCheck(
+        findings,
+        [*list_excused_exits(exits), *logs.excused],
+        logs.error_ranges,
+        exits.has_ended_run(),
+        logs.occurrences,
+    )
 
 
 def _is_logged_by_node(exits: NodeExits, finding: Finding, logged: Sequence[Finding]) -> bool:

@@ -122,6 +122,7 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
     kind: CrashKind
     message: str
     name: str = ""  # its signature, without the check
+    name_in_1_2: str = ""
     lead_in: str = ""  # the lines before the message that belong to the crash
     exit_signal: int | None = None
     is_only_logged: bool = False
@@ -248,7 +249,8 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> str | Non
     if crash.kind is CrashKind.MEMORY_ERROR and any(map(is_write_fault, setting.exposures)):
         return None
     patterns = setting.log.nodes.logs.expected_patterns if setting.log.nodes.logs else ()
-    if any(re.search(pattern, text) for pattern in patterns for text in (crash.message, crash.lead_in, crash.name)):
+    texts = crash.message, crash.lead_in, crash.name, crash.name_in_1_2
+    if any(re.search(pattern, text) for pattern in patterns for text in texts):
         return DECLARED
     for fault in setting.failed_calls:
         if (NO_MEMORY_ERROR if fault.family == MEMORY.name else DISK_ERROR).search(f"{crash.lead_in}\n{crash.message}"):

@@ -5,7 +5,6 @@ If a member keeps exiting until the end of the run, its last exit is a violation
 
 from __future__ import annotations
 
-import re
 import signal
 from collections.abc import Iterator, Sequence
 
@@ -164,7 +163,7 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
     lines = [headline]
     if not facts.is_worker:
         lines.append(summarize_node_output(judged.fields, separator="\n") or "it wrote nothing")
-    lines += _describe_site(judged)
+    lines += [*map(mask_secrets, judged.crash.compared), *_describe_site(judged)]
     when = (
         f"at {judged.at_ns / SECOND:.1f} s"
         if judged.at_ns >= 0 and not log.nodes.startup_failure
@@ -188,7 +187,8 @@ def _describe_site(judged: JudgedExit) -> list[str]:
     crash, why_missing = judged.crash, judged.fields.get("stack", {}).get("missing")
     if "+0x" in crash.site:
         return [f"{crash.site}; a build with symbols would name the function"]
-    if re.search(r", \S+\.rs$", crash.site):
+    may_inline = any(frame.may_inline and frame.function in crash.site for frame in crash.stack if frame.function)
+    if may_inline and not (crash.is_identified or judged.facts.is_worker or "jvm_frames" in judged.fields):
         return [f"{crash.site}, or a function inlined there; a build with debug information would tell them apart"]
     if crash.site:
         return [crash.site]
@@ -198,4 +198,4 @@ def _describe_site(judged: JudgedExit) -> list[str]:
 def _describe_in_one_line(judged: JudgedExit) -> str:
     description = f"{judged.node} died without having been killed (exit {judged.fields.get('code')})"
     output = summarize_node_output(judged.fields)
-    return f"{description}; {output}" if output else description
+    return "; ".join(filter(None, [description, output, *map(mask_secrets, judged.crash.compared)]))

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_crash, name_gist
 from splitbrain.harness.analysis.excuses import (
@@ -32,6 +33,7 @@ from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.nodes.crashes.locator import list_captured_frames
 from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError, scan_log
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
 from splitbrain.harness.nodes.crashes.released import find_logged_frame
@@ -66,6 +68,7 @@ class LogCheck(NamedTuple):
     findings: list[Finding]
     excused: list[ExcusedCrash]
     error_ranges: list[tuple[Path, int, int]]  # the bytes that show these, which a shortened log must keep
+    occurrences: list[Finding]  # of those findings, the last at each node
 
 
 def list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:
@@ -110,7 +113,13 @@ def find_logged_errors(exits: NodeExits, reported_exits: Collection[Finding]) ->
     ]
     kept = [*(same[0] for same in distinct), *errors][:MAX_KEPT_ERRORS]
     ranges = [(each.file, each.error.offset - MAX_LINE_BYTES, each.error.offset + MAX_REPORT_BYTES) for each in kept]
-    return LogCheck([_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]], excused, ranges)
+    findings = [_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]]
+    latest = [
+        replace(finding, node=node, at_ns=at_ns)
+        for finding, same in zip(findings, distinct, strict=False)
+        for node, at_ns in {each.node: each.at_ns for each in same if each.is_violation}.items()
+    ]
+    return LogCheck(findings, excused, ranges, latest)
 
 
 def _is_reported(exits: NodeExits, logged: LoggedError, findings: Collection[Finding]) -> bool:
@@ -151,7 +160,12 @@ def _announces_exit(error: LogError) -> bool:
 
 
 def _is_ignored(error: LogError, logs: NodeLogs) -> bool:
-    texts = (error.crash.message, error.crash.location, find_logged_frame(error) or "")
+    texts = (
+        error.crash.message,
+        error.crash.location,
+        error.crash.as_in_1_2().location,
+        find_logged_frame(error) or "",
+    )
     return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
 
 
@@ -166,18 +180,22 @@ def _scan_node_log(exits: NodeExits, logs: NodeLogs, node: str, spans: list[Outp
     for span in spans:
         counts: Counter[Judgment] = Counter()  # so that a flood of explained errors hides no other
         # The adapter's patterns, such as "FATAL", also match what a correct store says when it is stopped.
-        for error in scan_log(span.path, span.start, span.end, () if span.is_shutdown else logs.error_patterns):
-            if _is_ignored(error, logs):
+        for found in scan_log(span.path, span.start, span.end, () if span.is_shutdown else logs.error_patterns):
+            if _is_ignored(found, logs):
                 continue
             time_index = time_index or LogTimeIndex(span.path.parent)
-            written_ns = time_index.time_of_byte(span.path.name, error.offset) or logs.end_ns
+            written_ns = time_index.time_of_byte(span.path.name, found.offset) or logs.end_ns
             at_ns = min(written_ns, logs.end_ns) - exits.log.times.start_ns
+            error = _add_captured_site(found, node, at_ns, exits)
+            if error is not found and _is_ignored(error, logs):
+                continue
             crash = CrashFacts(
                 node=node,
                 at_ns=at_ns,
                 kind=error.crash.kind,
                 message=error.crash.message,
                 name=name_crash(error.crash),
+                name_in_1_2=name_crash(error.crash.as_in_1_2()),
                 is_only_logged=True,
                 has_served=span.served,
                 is_starting=not span.served,
@@ -191,6 +209,24 @@ def _scan_node_log(exits: NodeExits, logs: NodeLogs, node: str, spans: list[Outp
                 yield logged
             if counts[Judgment(Ruling.VIOLATION)] == MAX_REPORTS_PER_SPAN:
                 break
+
+
+def _add_captured_site(error: LogError, node: str, at_ns: int, exits: NodeExits) -> LogError:
+    """The report of an exit gets the site of that exit, whose captured stack may say more."""
+    for each in exits:
+        delay_ns = each.fields.get("stack", {}).get("delay_seconds", 0) * SECOND
+        is_same_moment = each.node == node and abs(each.at_ns - at_ns) < EXCUSE_GRACE_NS + delay_ns
+        if (
+            is_same_moment
+            and each.crash.gist == error.crash.gist
+            and each.crash.site
+            and list_captured_frames(each.fields)
+        ):
+            former = error.crash.as_in_1_2().site
+            return replace(
+                error, crash=replace(error.crash, site=each.crash.site, stack=each.crash.stack, site_in_1_2=former)
+            )
+    return error
 
 
 def _is_part_of(judged: JudgedExit, logged: LoggedError) -> bool:
@@ -213,6 +249,7 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     first = occurrences[0]
     when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
     lines = [f"{first.node} logged an error {when}", f"`{mask_secrets(first.error.crash.message)}`"]
+    lines += map(mask_secrets, first.error.crash.compared)
     if first.error.crash.site:
         lines.append(first.error.crash.site)
     if len(occurrences) > 1:
@@ -228,7 +265,7 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     finding = Finding(
         outcome, Check.LOG, name_crash(crash), node=first.node, evidence="\n".join(lines), at_ns=first.at_ns
     )
-    return add_crash_details(add_released_log_names(finding, first.error), crash)
+    return add_crash_details(add_released_log_names(finding, first.error), *(each.error.crash for each in occurrences))
 
 
 def suggest_ignore_pattern(error: LogError) -> str:

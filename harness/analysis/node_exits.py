@@ -19,6 +19,7 @@ from splitbrain.harness.analysis.crash_signatures import add_crash_details, name
 from splitbrain.harness.analysis.excuses import CrashFacts, Judgment, Ruling, judge_crash
 from splitbrain.harness.analysis.released_signatures import add_released_exit_names, drop_rust_backtraces
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.crash_kinds import find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
@@ -158,6 +159,7 @@ def _judge_exit(log: RunLog, recorded: RecordedExit) -> JudgedExit:
         kind=CrashKind.ASSERTION if assertion else crash.kind,
         message=quote_exit(fields),
         name=name_exit(crash, fields.get("code")),
+        name_in_1_2=name_exit(crash.as_in_1_2(), fields.get("code")),
         lead_in=find_lead_in(fields),
         exit_signal=find_exit_signal(fields.get("code")),
         is_worker=event.kind == EventKind.WORKER_CRASHED,
@@ -186,13 +188,18 @@ def _judge_final_exit(log: RunLog, judged: JudgedExit) -> JudgedExit:
 
 def sign_exit(log: RunLog, judged: JudgedExit, evidence: str) -> Finding:
     """Returns the finding that the exit has as a violation."""
-    checks, crash = get_store_specific_checks(log.plan.system), judged.crash
-    check, rule, part = Check.EXIT, "", judged.name
-    if assertion := judged.assertion:
-        check = Check.ASSERTION
-        rule = re.sub(r"\d+", "#", assertion.message) or (name_gist(crash) if "crash" in judged.fields else "")
-        part = name_site(crash) if checks.names_assertion_sites else assertion.cause
-    finding = Finding(Outcome.VIOLATION, check, rule, part, node=judged.node, evidence=evidence, at_ns=judged.at_ns)
-    if not assertion and judged.ends_run and not log.capabilities.host_can_kill_nodes:
+    checks = get_store_specific_checks(log.plan.system)
+
+    def sign(crash: Crash) -> Finding:
+        check, rule, part = Check.EXIT, "", name_exit(crash, judged.fields.get("code"))
+        if assertion := judged.assertion:
+            check = Check.ASSERTION
+            rule = re.sub(r"\d+", "#", assertion.message) or (name_gist(crash) if "crash" in judged.fields else "")
+            part = name_site(crash) if checks.names_assertion_sites else assertion.cause
+        return Finding(Outcome.VIOLATION, check, rule, part, node=judged.node, evidence=evidence, at_ns=judged.at_ns)
+
+    finding = sign(judged.crash)
+    if not judged.assertion and judged.ends_run and not log.capabilities.host_can_kill_nodes:
         return replace(finding, part="")  # A simulated node has no output to be named after.
-    return add_crash_details(add_released_exit_names(finding, judged.fields, checks), crash)
+    finding = replace(finding, signature_in_1_2=compute_finding_signature(sign(judged.crash.as_in_1_2())))
+    return add_crash_details(add_released_exit_names(finding, judged.fields, checks), judged.crash)

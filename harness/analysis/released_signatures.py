@@ -1,4 +1,4 @@
-"""Names crashes as releases 1.1 and 1.0 did, for the marks and scenarios that those have stored."""
+"""Names crashes as earlier releases did, for the marks and scenarios that those have stored."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.store_specific_checks import StoreSpecificChecks
+from splitbrain.harness.analysis.crash_signatures import name_crash
 from splitbrain.harness.diagnosis.error_signature import ErrorSignatures, compute_error_signatures, error_signature
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
@@ -44,7 +45,8 @@ def add_released_log_names(finding: Finding, error: LogError) -> Finding:
     if frame and REDIS_REPORT.match(message):  # Release 1.0 found no frame there.
         earlier = error_signature(message)
     former = compute_finding_signature(replace(finding, rule=name))
-    return replace(finding, former_signatures=(former,), earlier_error=earlier)
+    in_1_2 = compute_finding_signature(replace(finding, rule=name_crash(error.crash.as_in_1_2())))
+    return replace(finding, former_signatures=(former,), signature_in_1_2=in_1_2, earlier_error=earlier)
 
 
 def drop_rust_backtraces(fields: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -48,7 +48,7 @@ from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
 )
-from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
+from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
@@ -123,7 +123,7 @@ def run_campaign(
             if report.ended:
                 _explain_failures(report, bisections, progress, runs_ended, with_experiments=with_experiments)
             report = add_violations_of_experiments(report)
-            for warning in find_typos_in_conditions(report.known, report.gather_observations()):
+            for warning in find_typos_by_runs(report.known, report.gather_observations()):
                 progress.print_message(warning)
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:

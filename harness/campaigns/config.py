@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.text_files import read_user_text
+from splitbrain.harness.util.text_files import read_user_text, read_user_toml
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 DEFAULT_PLAN = Plan()
@@ -123,7 +123,7 @@ def read_campaign(path: Path) -> Campaign:
         UsageError: The file cannot be read, is not TOML, or does not match the schema.
     """
     try:
-        campaign = msgspec.toml.decode(read_user_text(path), type=Campaign)
+        campaign = read_user_toml(path, Campaign)
     except OSError as error:
         raise UsageError(f"cannot read the campaign {path}: {error.strerror}; {EXAMPLE_HINT}") from error
     except msgspec.ValidationError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import zip_longest
 
 from msgspec.structs import replace
 
@@ -10,7 +11,7 @@ from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSu
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import TargetSighting
 from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
-from splitbrain.harness.diagnosis.signatures import BUILD, parse_signature
+from splitbrain.harness.diagnosis.signatures import BUILD, drop_offsets, has_message, parse_signature
 
 MAX_NAMED_CRASHES = 3
 
@@ -29,17 +30,30 @@ def add_covered_crashes(
         own = {entry: seen for entry, seen in covered.items() if not entry.planted and set(seen) & set(group.sightings)}
         sightings = [*group.sightings, *(sighting for seen in own.values() for sighting in seen)]
         last_words = list(dict.fromkeys(words for sighting in sightings for words in sighting.last_words))
-        warnings = filter(None, (_warn_of_several(entry, seen) for entry, seen in own.items()))
+        warnings = [text for entry, seen in own.items() if (text := _warn_of_several(entry, seen))]
+        if not warnings and (fork := _find_fork(group.sightings, sightings)):
+            subject = "its mark covers crashes with" if own else "its crashes have"
+            warnings.append(f"{subject} different stacks, which may be several bugs: {fork}")
         result.append(replace(group, last_words=last_words, warnings=[*group.warnings, *warnings]))
     return result
 
 
 def _warn_of_several(entry: KnownFailure, seen: Sequence[TargetSighting]) -> str | None:
     names = list(dict.fromkeys(f'"{parse_signature(each.failure.signature).error or "no message"}"' for each in seen))
-    if entry.effective_format is MarkFormat.CRASH_SITES:  # Offsets tell crashes apart only within one build.
+    if entry.knows_sites:  # Offsets tell crashes apart only within one build.
+        renamed = (
+            each.failure
+            for each in seen
+            if each.failure.signature_in_1_2 and entry.effective_format is MarkFormat.CRASH_SITES
+        )
+        split = {
+            f'"{drop_offsets(parse_signature(each.signature).error)}"'
+            for each in renamed
+            if has_message(entry.signature)
+        }
         builds = (build for each in seen for build in BUILD.findall(each.failure.signature))
         by_build = ([name for name in names if build in name] for build in dict.fromkeys(builds))
-        names = max(by_build, key=len, default=[])
+        names = max([sorted(split), *by_build], key=len)
     if len(names) < 2:
         return None
     examples = ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")
@@ -47,3 +61,22 @@ def _warn_of_several(entry: KnownFailure, seen: Sequence[TargetSighting]) -> str
         f'the mark "{entry.signature}" has covered {len(names)} different crashes ({examples});'
         " remove its entry, and mark each of them"
     )
+
+
+def _find_fork(tonight: Sequence[TargetSighting], all_nights: Sequence[TargetSighting]) -> str | None:
+    """Says where the call paths of one signature part. Lines move with a rebuild, so they count only within a build."""
+    comparable: dict[object, list[tuple[str, ...]]] = {}
+    for sighting in all_nights:
+        paths = (tuple(frame.partition(" (")[0] for frame in path) for path in sighting.call_paths)
+        comparable.setdefault(parse_signature(sighting.failure.signature).error, []).extend(paths)
+    for sighting in tonight:
+        comparable.setdefault((sighting.target, sighting.failure.signature), []).extend(sighting.call_paths)
+    for same in comparable.values():
+        callee = ""
+        for frames in zip_longest(*same):  # A stack may have been cut short.
+            names = sorted(set(filter(None, frames)))
+            if len(names) > 1:
+                listed = ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")
+                return f"{callee} was called by {listed}" if callee else f"they are in {listed}"
+            callee = names[0]
+    return None

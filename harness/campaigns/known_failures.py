@@ -40,7 +40,7 @@ from splitbrain.harness.diagnosis.failure import (
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.text import format_toml_value
-from splitbrain.harness.util.text_files import read_user_text
+from splitbrain.harness.util.text_files import read_user_text, read_user_toml
 
 KNOWN_FAILURES_HEADER = """\
 # Known failures, written by `splitbrain triage`. A campaign that finds only these does not fail.
@@ -126,8 +126,12 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
     def effective_format(self) -> MarkFormat:
         """Earlier releases wrote no `format`, and knew no unexplained failures."""
         if self.unexplained:
-            return MarkFormat.CRASH_SITES
+            return MarkFormat.OWN_FRAMES
         return self.format or (MarkFormat.CONDITIONS if self.evidence else MarkFormat.PREFIXES)
+
+    @property
+    def knows_sites(self) -> bool:
+        return self.effective_format >= MarkFormat.CRASH_SITES
 
     @property
     def is_prefix(self) -> bool:
@@ -187,11 +191,17 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
 
     def _match_name(self, name: str, conditions: ConditionSet, seen: Failure) -> list[Match]:
         own, is_fixed = Failure(name, conditions, is_unexplained=self.unexplained), self.status == TriageStatus.FIXED
-        if self.effective_format is MarkFormat.CRASH_SITES:
-            return [match_accepted(own, seen, is_fixed=is_fixed)]
-        names = list_names_to_match(
-            self.effective_format, name, seen.signature, seen.former_signatures, is_fixed=is_fixed
-        )
+        if self.knows_sites:
+            former = seen.signature_in_1_2 if self.effective_format is MarkFormat.CRASH_SITES else ""
+            signatures = filter(None, (seen.signature, former))
+            return [match_accepted(own, replace(seen, signature=each), is_fixed=is_fixed) for each in signatures]
+        names = {
+            each
+            for signature in filter(None, (seen.signature, seen.signature_in_1_2))
+            for each in list_names_to_match(
+                self.effective_format, name, signature, seen.former_signatures, is_fixed=is_fixed
+            )
+        }
         return [match_failure(own, Failure(each, seen.conditions)) for each in names]
 
     def _compute_checksum(self) -> str:
@@ -216,7 +226,7 @@ def find_deciding_entries(known: Sequence[KnownFailure], seen: Failure, build: s
         return planted
     covering = [entry for entry in known if entry.match(seen, build) is Match.SAME]
     can_overrule = can_overrule_wider_marks(seen.signature, [entry.effective_format for entry in covering])
-    for name in (seen.signature, *seen.former_signatures):
+    for name in seen.all_signatures:
         if can_overrule and any(entry.signature == name for entry in covering):
             covering = [entry for entry in covering if name in entry.signatures]
             break
@@ -232,7 +242,7 @@ def add_current_signatures(
     listed = {name for entry in known if not entry.planted for name in entry.signatures}
     extended = []
     for entry in known:
-        signatures = set() if entry.effective_format is MarkFormat.CRASH_SITES else entry.signatures
+        signatures = set() if entry.knows_sites else entry.signatures
         added = find_current_signatures(signatures, renamed) - listed
         extended.append(replace(entry, also=(*entry.also, *sorted(added))))
     return tuple(extended)
@@ -255,7 +265,7 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
     Raises `UsageError` if the file is unreadable or invalid.
     """
     try:
-        return msgspec.toml.decode(read_user_text(path), type=_KnownFailuresFile).failure
+        return read_user_toml(path, _KnownFailuresFile).failure
     except FileNotFoundError:
         return ()
     except OSError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
@@ -9,29 +10,85 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.earlier_formats import RECOVERY_STEPS
+from splitbrain.harness.diagnosis.earlier_formats import RECOVERY_STEPS, migrate_legacy_failure_signature
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.search.fault_conditions import list_fault_condition_names
 
+GROUP_ID = re.compile(r"[\da-f]{6}")
+SHORT_NAME = 5
+
 
 def find_typos_in_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
     """Yields a warning for each likely typo in the list of known failures, such as a misspelled rule or node role."""
-    for signature in sorted({signature for entry in known for signature in entry.signatures}):
-        parsed = parse_signature(signature)
-        if parsed.name in ANOMALY_TYPES:
+    for signature in sorted({signature for entry in known for signature in _list_spellings(entry)}):
+        if problem := _find_flaw(signature):
+            yield f"the known signature {signature!r} can never match: {problem}"
+
+
+def find_typos_by_runs(known: Sequence[KnownFailure], nights: Sequence[TargetObservations]) -> Iterator[str]:
+    yield from _find_near_misses(known, nights)
+    yield from _find_unknown_conditions(known, nights)
+
+
+def _list_spellings(entry: KnownFailure) -> Iterator[str]:
+    """A misspelled signature can pass for a phrase of release 0.2, whose conversion would hide the typo."""
+    for name in (entry.signature, *entry.also):
+        is_current = entry.knows_sites or ("/" in name and " " not in parse_signature(name).rule)
+        yield name if is_current else migrate_legacy_failure_signature(name)
+
+
+def _find_flaw(signature: str) -> str | None:
+    parsed = parse_signature(signature)
+    if signature != signature.strip() or parsed.name != parsed.name.strip("/ "):
+        return "remove the space or slash at its start or end"
+    if parsed.name in ANOMALY_TYPES:
+        return None
+    if GROUP_ID.fullmatch(parsed.name):
+        return f"it is the id of a group; remove the entry, and run `triage --known {parsed.name}`"
+    if parsed.rule in ANOMALY_TYPES:
+        name, valid_names = parsed.detail, {*NODE_ROLE_PHRASES, *RECOVERY_STEPS}
+    elif not parsed.rule or " " in parsed.rule or parsed.store.count(": ") > 1:
+        return (
+            'a signature is not the title of a group, but such as "etcd: exit/signal 11"; `triage --known ID` writes it'
+        )
+    elif ":" in parsed.rule:
+        return "a space must follow the colon after the store"
+    else:
+        name, valid_names = parsed.rule, {*ANOMALY_TYPES, *RULE_DESCRIPTIONS}
+    # One wrong letter is a large part of a short name.
+    matches = get_close_matches(name.lower(), valid_names, n=1, cutoff=0.8 if len(name) > SHORT_NAME else 0.65)
+    return f"did you mean {matches[0]}?" if name not in valid_names and matches else None
+
+
+def _find_near_misses(known: Sequence[KnownFailure], nights: Sequence[TargetObservations]) -> Iterator[str]:
+    """Campaigns may share their marks, so another store or crash counts only if it is spelled nearly alike."""
+    stores = {night.target.prefix for night in nights}
+    seen = {
+        night.target.prefix + name
+        for night in nights
+        for run in night.runs
+        for sighting in run.sightings
+        for name in sighting.failure.all_signatures
+    }
+    unmarked = seen.difference(*(entry.signatures for entry in known))
+    for entry in known:
+        own = parse_signature(entry.signature)
+        if entry.planted or entry.signatures & seen or _find_flaw(entry.signature):
             continue
-        rule, role = parsed.rule, parsed.detail
-        if rule in ANOMALY_TYPES:
-            name, valid_names = role, {*NODE_ROLE_PHRASES, *RECOVERY_STEPS}
-        else:
-            name, valid_names = rule, {*ANOMALY_TYPES, *RULE_DESCRIPTIONS}
-        if name not in valid_names and (matches := get_close_matches(name, valid_names, n=1, cutoff=0.8)):
-            yield f"the known signature {signature!r} can never match: did you mean {matches[0]}?"
+        if own.store not in stores:
+            meant = get_close_matches(own.store.lower().replace(".py", ""), stores, n=1, cutoff=0.8)
+            meant += [store for store in sorted(stores) if not own.store and store + own.name in unmarked]
+            for store in meant[:1]:
+                yield f"the mark of {entry.signature!r} names no tested store: did you mean {store + own.name!r}?"
+        elif own.error and not entry.example:  # `triage` does not misspell.
+            others = [name for name in unmarked if parse_signature(name).site == own.site and not entry.is_about(name)]
+            for match in get_close_matches(entry.signature, others, n=1, cutoff=0.9):
+                yield f"the mark of {entry.signature!r} has matched no crash: did you mean {match!r}?"
 
 
-def find_typos_in_conditions(known: Sequence[KnownFailure], nights: Sequence[TargetObservations]) -> Iterator[str]:
+def _find_unknown_conditions(known: Sequence[KnownFailure], nights: Sequence[TargetObservations]) -> Iterator[str]:
     """Names the conditions that no run of their store has had. Another value of a setting is no typo."""
     for entry in known:
         prefix = parse_signature(entry.signature).store

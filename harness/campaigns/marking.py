@@ -85,7 +85,7 @@ class Marker:
             entry = entry.with_conditions(entry.conditions)
             entry = replace(entry, status=TriageStatus.FIXED, also=also, since=today, nodes=(), rates=())
             entry = replace(
-                entry, unexplained=False, format=MarkFormat.CRASH_SITES if entry.unexplained else entry.format
+                entry, unexplained=False, format=entry.effective_format if entry.unexplained else entry.format
             )
         self._store(position, entry)
 
@@ -100,7 +100,7 @@ class Marker:
         """Only a group's id raises a usual rate, so that marking all failures every morning hides no slow rise."""
         for position in self.marked:
             entry = self.entries[position]
-            if position not in self._named and entry.format != MarkFormat.CRASH_SITES:
+            if position not in self._named and not entry.knows_sites:
                 continue
             # The mark of an identified crash has no conditions, but its rate depends on them.
             needs = entry.conditions if entry.faults else learn_from_nights(entry.signatures, self._nights).conditions
@@ -235,7 +235,7 @@ def _choose_format(sighting: TargetSighting) -> MarkFormat:
     failure = sighting.failure
     if failure.is_unexplained:  # No earlier release has named it.
         return MarkFormat.CRASH_SITES
-    return choose_mark_format(failure.signature, failure.former_signatures)
+    return choose_mark_format(failure.signature, failure.former_signatures, failure.signature_in_1_2)
 
 
 def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:

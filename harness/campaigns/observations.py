@@ -88,7 +88,7 @@ def learn_from_nights(signatures: Collection[str], nights: Iterable[TargetObserv
 
 def _has_failure(night: TargetObservations, signatures: Collection[str]) -> bool:
     failures = (each.failure for run in night.runs for each in run.sightings if not each.is_symptom)
-    seen = {name for failure in failures for name in (failure.signature, *failure.former_signatures)}
+    seen = {name for failure in failures for name in failure.all_signatures}
     return any(
         match_failure(Failure(signature), Failure(night.target.prefix + name)) is Match.SAME
         for signature in signatures

@@ -18,7 +18,6 @@ from splitbrain.harness.campaigns.known_failures import (
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.earlier_formats import (
-    MarkFormat,
     compute_earlier_finding_signature,
     migrate_legacy_failure_signature,
 )
@@ -76,14 +75,18 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         self,
         signature: str,
         conditions: ConditionSet | None,
-        former: Iterable[str] = (),
+        named: Sequence[Finding | Failure] = (),
         *,
         is_unexplained: bool = False,
     ) -> TargetSighting:
+        """`named` has the names that earlier releases gave to a crash."""
         seen = conditions or ConditionSet()
         seen = replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
-        former_signatures = tuple(dict.fromkeys(self.prefix + name for name in former))
-        failure = Failure(self.prefix + signature, seen, former_signatures, is_unexplained)
+        former_signatures = tuple(
+            dict.fromkeys(self.prefix + name for each in named for name in each.former_signatures)
+        )
+        in_1_2 = next((self.prefix + each.signature_in_1_2 for each in named if each.signature_in_1_2), "")
+        failure = Failure(self.prefix + signature, seen, former_signatures, is_unexplained, in_1_2)
         return TargetSighting(self, failure, is_observed=conditions is not None)
 
     def find_sighting(
@@ -96,10 +99,10 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
             conditions = next(own, observation.conditions)
         own_findings = [each for each in findings if compute_finding_signature(each) == signature]
         earlier = next(map(compute_earlier_finding_signature, own_findings), None)
-        former = (name for each in own_findings for name in each.former_signatures)
+        call_paths = dict.fromkeys(path for each in own_findings for path in each.call_paths)
         last_words = dict.fromkeys(words for each in own_findings for words in each.last_words)
-        sighting = self.make_sighting(signature, conditions, former, is_unexplained=is_unexplained)
-        return replace(sighting, earlier_name=earlier or "", last_words=tuple(last_words))
+        sighting = self.make_sighting(signature, conditions, own_findings, is_unexplained=is_unexplained)
+        return replace(sighting, earlier_name=earlier or "", last_words=tuple(last_words), call_paths=tuple(call_paths))
 
 
 class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -108,12 +111,18 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
     is_observed: bool = True  # If not, as in the simulator, its only conditions are the fixed settings.
     earlier_name: str = ""  # its signature before release 1.1, without the prefix
     last_words: tuple[str, ...] = ()  # see `Finding`
+    call_paths: tuple[tuple[str, ...], ...] = ()
 
     def find_marked_failure(self, known: Sequence[KnownFailure]) -> Failure:
         """Returns the failure, under its earlier name if only that is marked."""
         if self.earlier_name and not find_deciding_entries(known, self.failure, self.target.name):
-            earlier = replace(self.failure, signature=self.target.prefix + self.earlier_name, former_signatures=())
-            if any(earlier.signature in entry.signatures for entry in known if entry.format != MarkFormat.CRASH_SITES):
+            earlier = replace(
+                self.failure,
+                signature=self.target.prefix + self.earlier_name,
+                former_signatures=(),
+                signature_in_1_2="",
+            )
+            if any(earlier.signature in entry.signatures for entry in known if not entry.knows_sites):
                 return earlier
         return self.failure
 

@@ -371,7 +371,7 @@ class CampaignResults:
             self._add_other_violation(subject, other)
         for run, seen in ((trial.run, each) for trial in experiment.observations for each in trial.sightings):
             sighting = self.targets[subject.cell].make_sighting(
-                seen.failure.signature, seen.failure.conditions, seen.failure.former_signatures
+                seen.failure.signature, seen.failure.conditions, [seen.failure]
             )
             signature = sighting.failure.signature
             reason = f"{signature} (in the experiment on this run)"
@@ -395,9 +395,7 @@ class CampaignResults:
             is_primary=other.is_primary,
             is_from_experiment=True,
         )
-        sighting = self.targets[subject.cell].make_sighting(
-            other.signature, other.conditions, other.finding.former_signatures
-        )
+        sighting = self.targets[subject.cell].make_sighting(other.signature, other.conditions, [other.finding])
         if (subject.cell, sighting.failure.signature) in self.buckets:
             self._count_sighting(sighting, example)
         else:

@@ -38,6 +38,7 @@ from splitbrain.harness.containers.docker_engine import (
 )
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.nodes.cluster_node import NodeProgram
+from splitbrain.harness.nodes.command_file import write_command
 from splitbrain.harness.nodes.crashes.runtimes import rust
 from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.process import tree
@@ -135,6 +136,7 @@ class ContainerNodeRuntime:
         """
         container_id = self._container_id or self.create_container()
         self._close_process_handle()
+        write_command(self.spec.program.folder, self.spec.program.command)
         append_newline_if_missing(self.spec.program.folder / self.spec.program.output)
         self._exit_status = None
         self._output_drained = threading.Event()

@@ -22,6 +22,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from splitbrain.harness.net.network_fault_interface import ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import NodeProgram
+from splitbrain.harness.nodes.command_file import write_command
 from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.process import node_init_process, pdeathsig, tree
 from splitbrain.harness.process.ledger import ProcessLedger
@@ -71,6 +72,7 @@ class ProcessNodeRuntime:
             command = (node_init_process.STACK_FILE_OPTION, str(program.stack_file.path), *command)
         try:
             data_folder.mkdir(parents=True, exist_ok=True)
+            write_command(program.folder, program.command)
             append_newline_if_missing(program.folder / program.output)
             with (
                 (program.folder / program.output).open("ab") as stdout,

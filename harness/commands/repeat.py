@@ -43,7 +43,7 @@ from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
-from splitbrain.harness.util.text_files import read_user_text
+from splitbrain.harness.util.text_files import read_user_toml
 
 HELP = """Try to reproduce the claims of a published report, with your version of the store and your settings.
 
@@ -176,7 +176,7 @@ def _decide_overall_outcome(results: list[ClaimResult]) -> Outcome:
 
 def read_published_bug_report(path: Path) -> PublishedReport:
     try:
-        return msgspec.toml.decode(read_user_text(path), type=PublishedReport)
+        return read_user_toml(path, PublishedReport)
     except (OSError, msgspec.DecodeError) as error:
         raise UsageError(
             f"{path} does not describe a report: {error}; see {PUBLISHED_REPORTS_FOLDER} for examples"

@@ -38,7 +38,7 @@ from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
     write_known_failures,
 )
-from splitbrain.harness.campaigns.mark_typos import find_typos_in_conditions, find_typos_in_signatures
+from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
 from splitbrain.harness.campaigns.marking import Marker, narrow_entry
 from splitbrain.harness.campaigns.observations import TargetObservations, read_earlier_observations, read_observations
 from splitbrain.harness.campaigns.output.overview import find_bisection, list_changes, suggest_steps
@@ -113,7 +113,7 @@ def list_or_mark_campaign_failures(
     if marker.has_changes:
         write_known_failures(known_file, [marker.entries.get(index) for index in range(max(marker.entries) + 1)])
     known = list(marker.entries.values())
-    for warning in (*find_typos_in_signatures(known), *find_typos_in_conditions(known, nights)):
+    for warning in (*find_typos_in_signatures(known), *find_typos_by_runs(known, nights)):
         print_notice(warning)
     groups = [_update_group_status(group, known, samples) for group in summary.groups]
     groups = add_covered_crashes(groups, read_earlier_nights(folder, outline.campaign), known)

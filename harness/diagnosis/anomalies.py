@@ -161,7 +161,7 @@ _OF_NODES = (
         may_be=(rules.DIVERGED,),
         follows_from=(*_DAMAGE, rules.VANISHED, *EXTRA_UPDATES),
     ),
-    AnomalyType("liveness", "the cluster did not recover after the faults were healed", follows_from=("exit",)),
+    AnomalyType("liveness", "the cluster did not recover after the faults were healed", follows_from=("exit", "log")),
     AnomalyType(
         "liveness/first-start", "the cluster did not come up after a crash in its first start", follows_from=("exit",)
     ),

@@ -6,6 +6,7 @@
 | before 1.0 | A node's error was cut short, at a place that depended on the length of its paths. |
 | up to 1.0 | A mark covered every signature that begins with its own, and had no conditions. |
 | 1.1 | A crash was named after its message alone. Today's findings list those names as `former_signatures`. |
+| 1.2 | A crash could have another site or gist. Today's findings have that name as `signature_in_1_2`. |
 
 Nothing here may change, since it has to match files that users have committed.
 """
@@ -138,7 +139,8 @@ class MarkFormat(IntEnum):
 
     PREFIXES = 1  # up to release 1.0
     CONDITIONS = 2  # release 1.1, which named crashes after their messages
-    CRASH_SITES = 3
+    CRASH_SITES = 3  # release 1.2, and still all failures but crashes
+    OWN_FRAMES = 4  # for a crash that is not known by its name of 1.2, which other bugs may share
 
 
 def list_names_to_match(
@@ -163,8 +165,10 @@ def can_overrule_wider_marks(signature: str, formats: Collection[MarkFormat]) ->
     return signature.endswith(f"/{AFTER_CRASH}") or any(each is not MarkFormat.PREFIXES for each in formats)
 
 
-def choose_mark_format(signature: str, former_signatures: Sequence[str]) -> MarkFormat:
+def choose_mark_format(signature: str, former_signatures: Sequence[str], signature_in_1_2: str) -> MarkFormat:
     """A stored campaign can be marked after an upgrade. Its crashes then have no former names, since theirs are."""
+    if signature_in_1_2:
+        return MarkFormat.OWN_FRAMES
     is_crash = parse_signature(signature).rule in {Check.EXIT, Check.LOG, Check.ASSERTION}
     return MarkFormat.CONDITIONS if is_crash and not former_signatures else MarkFormat.CRASH_SITES
 

@@ -123,7 +123,7 @@ def has_failure(signatures: Collection[str], observation: Observation) -> bool |
 def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailure]:
     """Groups the sightings. One that lacks a condition which had been shown to be needed begins another failure."""
     failures = [sighting.failure for each in observations for sighting in each.sightings if not sighting.is_symptom]
-    seen = {failure.signature: failure.former_signatures for failure in failures}
+    seen = {failure.signature: failure for failure in failures}
     groups: dict[str, list[str]] = {}
     for signature in seen:
         groups.setdefault(find_group_signature(signature, seen, failures), []).append(signature)
@@ -138,7 +138,9 @@ def learn_failures(observations: Sequence[Observation]) -> Iterator[LearnedFailu
             own = [run for run in runs if not run.has_failed or needed <= run.present]
             failed = {run.name: run.present for run in own if run.has_failed}
             sightings = {
-                run: Failure(name, ConditionSet.of(failed[run]), seen[name], run in unexplained)
+                run: msgspec.structs.replace(
+                    seen[name], conditions=ConditionSet.of(failed[run]), is_unexplained=run in unexplained
+                )
                 for run in failed
                 if run in listed
             }

@@ -45,6 +45,12 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     conditions: ConditionSet = ConditionSet()
     former_signatures: tuple[str, ...] = ()  # of a crash that was seen; see `Finding`
     is_unexplained: bool = False  # It proves no violation, but the store may be the reason for it.
+    signature_in_1_2: str = ""  # see `Finding`
+
+    @property
+    def all_signatures(self) -> tuple[str, ...]:
+        """The newest comes first."""
+        return tuple(filter(None, (self.signature, self.signature_in_1_2, *self.former_signatures)))
 
 
 class Match(Enum):
@@ -59,7 +65,11 @@ class Match(Enum):
 def identify(finding: Finding) -> Failure:
     """Returns the failure without conditions, which only the whole run can tell."""
     return Failure(
-        compute_finding_signature(finding), ConditionSet(), finding.former_signatures, finding.is_unexplained
+        compute_finding_signature(finding),
+        ConditionSet(),
+        finding.former_signatures,
+        finding.is_unexplained,
+        finding.signature_in_1_2,
     )
 
 
@@ -77,9 +87,11 @@ def identify_primary(findings: Sequence[Finding]) -> Failure | None:
 def match_failure(expected: Failure, seen: Failure) -> Match:
     """Both signatures have the prefix of their store, such as `etcd: `, or neither has."""
     match = _match_signatures(expected.signature, seen.signature)
-    if not expected.former_signatures and any(
-        _match_signatures(expected.signature, former) is Match.SAME for former in seen.former_signatures
-    ):
+    # A crash that has its name of some release was named by a later one.
+    former = [] if expected.former_signatures else list(seen.former_signatures)
+    if seen.signature_in_1_2 and not expected.signature_in_1_2:
+        former.append(seen.signature_in_1_2)
+    if any(_match_signatures(expected.signature, name) is Match.SAME for name in former):
         match = Match.SAME
     if match is Match.SAME and expected.is_unexplained and not seen.is_unexplained:
         match = Match.POSSIBLE
@@ -90,7 +102,7 @@ def match_failure(expected: Failure, seen: Failure) -> Match:
 
 def match_accepted(accepted: Failure, seen: Failure, *, is_fixed: bool = False) -> Match:
     """Never returns `POSSIBLE`, and ignores former signatures. With `is_fixed`, the first one must not come back."""
-    match = match_failure(accepted, replace(seen, former_signatures=()))
+    match = match_failure(accepted, replace(seen, former_signatures=(), signature_in_1_2=""))
     own, other = parse_signature(accepted.signature), parse_signature(seen.signature)
     if accepted.is_unexplained:
         has_same_details = drop_offsets(own.error or own.name) == drop_offsets(other.error or other.name)

@@ -25,6 +25,7 @@ from splitbrain.harness.diagnosis.anomalies import (
 )
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -35,7 +36,7 @@ class Link(StrEnum):
     KEY = "same-key"
     ROLLBACK = "same-rollback"  # Both windows span the same upheaval.
     GAP = "same-gap"  # One node lacks updates that were sent at the same time.
-    NODE = "same-node"  # It has diverged or exited.
+    NODE = "same-node"  # It has diverged, exited or halted.
     REVISIONS = "same-revisions"  # They have stood for two states since then.
     ROLE = "same-role"  # in which nodes have served stale reads
     SIGNATURE = "same-signature"  # another occurrence of a violation that is reported
@@ -56,6 +57,7 @@ class RunFacts(msgspec.Struct, frozen=True, kw_only=True):
     elections_ns: Sequence[int] = ()
     responders: Mapping[int, str] = {}  # by the invocations in the proofs
     missing_majority: frozenset[str] = frozenset()  # the nodes that have exited for good, if no majority is left
+    halting_crashes: frozenset[str] = frozenset()  # the signatures of logged crashes that explain all unserved reads
     final_reads_ns: int = NEVER_NS
     margin_ns: int = MARGIN_NS
 
@@ -80,6 +82,8 @@ def iter_place(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
     at_ns = get_time_ns(finding)
     if finding.check == Check.LIVENESS:
         yield from (Scope(Link.NODE, node) for node in sorted(facts.missing_majority))
+        if finding.rule == "reads":
+            yield from (Scope(Link.NODE, signature) for signature in sorted(facts.halting_crashes))
         return
     if finding.check == Check.REPLICAS:
         yield from (Scope(Link.KEY, key) for key in (finding.key, *finding.other_keys))
@@ -101,6 +105,8 @@ def iter_place(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
 def iter_reach(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
     if finding.check == Check.EXIT:
         yield Scope(Link.NODE, finding.node)
+    elif finding.check == Check.LOG:
+        yield Scope(Link.NODE, compute_finding_signature(finding))
     elif get_anomaly_type(finding.rule).canonical_name == rules.STALE:
         yield from (Scope(Link.ROLE, role) for role in (finding.part, *EXPLAINED_ROLES.get(finding.part, ())))
     else:

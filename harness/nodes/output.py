@@ -15,6 +15,7 @@ from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.crashes.released import read_released_details
+from splitbrain.harness.nodes.crashes.runtimes.hs_err import read_frame_lines
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
     CRASH_LINE,
@@ -119,12 +120,15 @@ class NodeOutput:
 
     def exit_details(self, seconds_since_exit: float = 0.0) -> dict[str, Any]:
         """Collects clues to why the node exited: its last output, from which `read_crash` reads the crash."""
-        output = [
+        output: list[dict[str, Any]] = [
             {"lines": lines, "is_fresh": self._was_written_at_exit(name, seconds_since_exit)}
             for name in (STDERR, STDOUT)
             if (lines := self._read_tail_of_current_process(name))
         ]
-        return {"output": output, **read_released_details(output)}
+        details = {"output": output, **read_released_details(output)}
+        if frames := next(filter(None, (read_frame_lines(each["lines"], self._folder) for each in output)), None):
+            details["jvm_frames"] = frames
+        return details
 
     def has_reported_trap(self) -> bool:
         """Returns whether Go's runtime has ended the current process because of SIGTRAP."""

@@ -8,13 +8,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
@@ -81,7 +83,7 @@ class _Observer:
                 and (signature not in reported or finding.explained_by in {"", signature})
             ]
             first = min(own_findings, key=get_time_ns)
-            failure = Failure(signature, self._select_conditions(first), first.former_signatures, first.is_unexplained)
+            failure = replace(identify(first), conditions=self._select_conditions(first))
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
             sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
         has_ended_early = (

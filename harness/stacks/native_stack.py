@@ -13,6 +13,7 @@ class NativeFrame(msgspec.Struct, frozen=True, omit_defaults=True):
     file: str | None = None
     line: int | None = None
     build_id: str | None = None  # the module's; only without a function
+    is_tail_call: bool = False  # The function has left the stack by a jump, so its place is unknown.
 
 
 class NativeStack(msgspec.Struct, frozen=True, omit_defaults=True):

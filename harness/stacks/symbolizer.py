@@ -22,7 +22,19 @@ def list_frames(backtrace: Backtrace, *, reads_dwarf: bool) -> list[Frame]:
     frames_by_address = {
         address: _describe_address(backtrace, address, reads_dwarf=reads_dwarf) for address in set(backtrace.addresses)
     }
-    return [frame for address in backtrace.addresses for frame in frames_by_address[address]][:MAX_FRAMES]
+    frames: list[Frame] = []
+    for address in backtrace.addresses:
+        if frames and (callee := backtrace.callees.get(address)):
+            frames += _recover_tail_call(backtrace, callee, frames[-1])
+        frames += frames_by_address[address]
+    return frames[:MAX_FRAMES]
+
+
+def _recover_tail_call(backtrace: Backtrace, callee: int, inner: Frame) -> list[Frame]:
+    """A function that ends in `must(ok)` may jump there and leave no frame. Its caller's instruction still names it."""
+    (frame,) = _describe_address(backtrace, callee, reads_dwarf=False)
+    names = {str(each.get("function") or "").partition(".")[0] for each in (frame, inner)}  # without ".cold"
+    return [{**frame, "is_tail_call": True}] if len(names - {""}) == 2 else []
 
 
 def _describe_address(backtrace: Backtrace, address: int, *, reads_dwarf: bool) -> list[Frame]:

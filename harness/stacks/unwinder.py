@@ -11,6 +11,7 @@ NT_PRSTATUS = 1
 # Positions in `struct user_regs_struct`.
 X86_RIP, X86_RSP = 16, 19
 ARM_LR, ARM_PC = 30, 32
+X86_CALL, ARM_BL = 0xE8, 0b100101
 Registers = c_uint64 * 34
 
 
@@ -37,6 +38,7 @@ class Backtrace:
         self.addresses = self._unwind(tid)
         if not self.find_module(self.addresses[0]):
             self.addresses[1:] = self._unwind_from_caller(tid) or self.addresses[1:]
+        self.callees = {address: _read_callee(tid, address + 1) for address in set(self.addresses[1:])}
 
     def __del__(self) -> None:
         self.dw.dwfl_end(self._session)
@@ -85,6 +87,19 @@ class Backtrace:
             return self._unwind(tid)
         finally:
             _transfer_registers(ptrace.SETREGSET, tid, original)
+
+
+def _read_callee(tid: int, return_address: int) -> int | None:
+    """Returns the target of the instruction before this address, if that is a direct call."""
+    try:
+        code = (ptrace.send_request(ptrace.PEEKDATA, tid, address=return_address - 8) % 2**64).to_bytes(8, "little")
+    except OSError:
+        return None
+    operand = int.from_bytes(code[4:], "little", signed=True)
+    if os.uname().machine == "aarch64":
+        words = (operand + 2**25) % 2**26 - 2**25
+        return return_address - 4 + 4 * words if code[7] >> 2 == ARM_BL else None
+    return return_address + operand if code[3] == X86_CALL else None
 
 
 def _transfer_registers(request: int, tid: int, registers: "ctypes.Array[c_uint64]") -> None:

@@ -7,9 +7,16 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import re
 from pathlib import Path
+from typing import TypeVar
+
+import msgspec
 
 from splitbrain.harness.util.errors import UsageError
+
+T = TypeVar("T")
+CONFLICT_MARKER = re.compile(r"(?m)^([<|>])\1{6}( |$)")
 
 
 def read_user_text(path: Path, errors: str = "strict") -> str:
@@ -24,6 +31,16 @@ def read_user_text(path: Path, errors: str = "strict") -> str:
             f"{path} is not text in {error.encoding.upper()}: line {line} has the byte"
             f" {error.object[error.start]:#04x}; save the file as UTF-8"
         ) from None
+
+
+def read_user_toml(path: Path, schema: type[T]) -> T:
+    """Raises like `read_user_text` and `msgspec.toml.decode`, and `UsageError` for a merge conflict."""
+    text = read_user_text(path)
+    # Within a string of several lines, the markers would be valid TOML.
+    if marker := CONFLICT_MARKER.search(text):
+        line = text.count("\n", 0, marker.start()) + 1
+        raise UsageError(f"{path} has an unresolved merge conflict at line {line}: resolve it, and remove its markers")
+    return msgspec.toml.decode(text, type=schema)
 
 
 def read_python_source(path: Path) -> str:

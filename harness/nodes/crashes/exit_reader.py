@@ -21,12 +21,12 @@ from splitbrain.harness.nodes.crashes.last_words import (
     has_low_level,
     list_notable_lines,
 )
-from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame, Source
+from splitbrain.harness.nodes.crashes.locator import list_captured_frames, locate_crash
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
 from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
 from splitbrain.harness.nodes.crashes.runtimes.native import BACKTRACE_FRAME, NATIVE
-from splitbrain.harness.nodes.crashes.runtimes.native_frames import make_frame
-from splitbrain.harness.nodes.crashes.runtimes.runtime import Runtime
-from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_relayed_error, doubt_site, find_site
+from splitbrain.harness.nodes.crashes.runtimes.runtime import Runtime, find_compared_values
+from splitbrain.harness.nodes.crashes.site import doubt, doubt_relayed_error, doubt_site, list_store_frames
 from splitbrain.harness.nodes.crashes.survival import (
     EFFECT,
     MAX_LATE_LINES,
@@ -43,10 +43,8 @@ from splitbrain.harness.nodes.error_lines import (
     join_error_lines,
     shorten_for_quoting,
 )
-from splitbrain.harness.stacks.native_stack import NativeStack
 
 MAX_REPORT_LINES = 400
-BUILD_ID_DIGITS = 8
 MAX_LAST_WORDS = 4
 
 SIGNAL_REPORT = re.compile(
@@ -93,10 +91,9 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
     crash = replace(crash, kind=classify_crash(crash, fields))
     if exit_signal and not crash.stack:
         crash = _add_final_stack(crash, [lines for lines, is_fresh in streams if is_fresh])
-    if "stack" in fields:
-        crash = _add_captured_stack(crash, msgspec.convert(fields["stack"], NativeStack))
+    crash = locate_crash(crash, fields)
     if chosen and chosen.is_local and _has_other_cause(suspects, fields):
-        crash = replace(crash, site=doubt_site(crash.site))
+        crash = replace(crash, site=doubt_site(crash.site), site_in_1_2=doubt_site(crash.site_in_1_2 or ""))
     if crash.is_identified:
         return crash
     words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
@@ -130,8 +127,8 @@ def _fits_signal(crash: Crash, exit_signal: int | None) -> bool:
 
 def _has_other_cause(suspects: Sequence[_Suspect], fields: Mapping[str, Any]) -> bool:
     """That is a fatal line in the other stream, or an abort outside of a panic."""
-    captured = _list_frames(msgspec.convert(fields["stack"], NativeStack)) if "stack" in fields else ()
-    if find_site(captured).startswith("in "):
+    captured = list_captured_frames(fields)
+    if any(frame.function for frame in list_store_frames(captured)[:1]):
         return not any(EFFECT.search(frame.function) for frame in captured)
     return any(each.crash.source is Source.FATAL_LINE and not EFFECT.search(each.crash.message) for each in suspects)
 
@@ -143,7 +140,7 @@ def _read_stream(lines: list[str], *, is_fresh: bool) -> Iterator[_Suspect]:
         is_survivable = runtime.is_survivable(lines[index])
         is_local = is_survivable and not runtime.has_ended_main_thread(lines[index:])
         if is_local and (not is_fresh or has_later_error(lines, index, crash.message)):
-            crash = replace(crash, site=doubt_site(crash.site), kind=runtime.kind)
+            crash = replace(doubt(crash), kind=runtime.kind)
         if is_survivable and not is_fresh:
             crash = replace(crash, source=Source.EARLIER_ERROR)
         yield _Suspect(crash, is_survivable, is_local)
@@ -163,10 +160,13 @@ def _find_report(runtime: Runtime, lines: Sequence[str]) -> int | None:
 
 
 def _read_report(runtime: Runtime, lines: Sequence[str], index: int) -> Crash:
-    crash = runtime.read("\n".join(lines[index : index + MAX_REPORT_LINES]))
+    text = "\n".join(lines[index : index + MAX_REPORT_LINES])
+    crash = runtime.read(text)
     message = shorten_for_quoting(crash.message) or join_error_lines(lines, index)
     kind = CrashKind.ASSERTION if runtime.bugs and runtime.bugs.search(message) else runtime.kind
-    return replace(crash, kind=kind, message=message, gist=crash.gist or (message,))
+    return replace(
+        crash, kind=kind, message=message, gist=crash.gist or (message,), compared=find_compared_values(text)
+    )
 
 
 def _find_signal_report(lines: Sequence[str]) -> int | None:
@@ -185,7 +185,7 @@ def _read_signal_report(lines: Sequence[str], index: int) -> Crash:
     words = _read_last_words(lines[:index]) if ABORT.search(heading) else None
     if words and words.source <= Source.LAST_ERROR:
         return replace(crash, message=words.message, gist=words.gist)
-    return replace(crash, message=heading, gist=(heading,) if crash.site else ())
+    return replace(crash, message=heading, gist=(heading,) if list_store_frames(crash.stack) else ())
 
 
 def _read_last_words(lines: Sequence[str]) -> Crash | None:
@@ -198,10 +198,9 @@ def _read_last_words(lines: Sequence[str]) -> Crash | None:
     is_routine = words.source >= Source.EARLIER_ERROR and NETWORK_ERROR.search(words.quote)
     is_doubtful = is_routine or may_have_outlived(plain, index)
     return replace(
-        crash,
+        doubt(crash) if is_doubtful else crash,
         message=shorten_for_quoting(crash.message) or words.quote,
         gist=crash.gist or tuple(filter(None, (words.message, words.sequel))),
-        site=doubt_site(crash.site) if is_doubtful else crash.site,
         source=words.source,
     )
 
@@ -236,31 +235,5 @@ def _add_final_stack(crash: Crash, streams: Sequence[Sequence[str]]) -> Crash:
     for lines in streams:
         frames = list(takewhile(BACKTRACE_FRAME.match, reversed(lines[-MAX_REPORT_LINES:])))
         if (printed := NATIVE.read("\n".join(reversed(frames)))).stack:
-            return replace(crash, stack=printed.stack, site=printed.site)
+            return replace(crash, stack=printed.stack, clues=printed.clues)
     return crash
-
-
-def _list_frames(captured: NativeStack) -> tuple[Frame, ...]:
-    return tuple(
-        make_frame(
-            each.function or "",
-            each.module,
-            hex(each.offset) if each.module else "",
-            f"{each.file}:{each.line}" if each.file else "",
-        )
-        for each in captured.frames
-    )
-
-
-def _add_captured_stack(crash: Crash, captured: NativeStack) -> Crash:
-    stack = _list_frames(captured)
-    gist = () if crash.source >= Source.LAST_ERROR and is_mild(crash.message) else crash.gist
-    is_overflow = len(stack) >= MAX_FRAMES and crash.kind is CrashKind.MEMORY_ERROR
-    site = find_site(stack, is_overflow=is_overflow, is_silent_abort=crash.kind is CrashKind.ABORT and not gist)
-    adds_caller = len(crash.stack) == 1 and site.startswith(f"{crash.site} from ")
-    if (crash.is_identified and not adds_caller) or not site:
-        return crash if len(crash.stack) > 1 or not stack else replace(crash, stack=stack)
-    builds = (each.build_id for each, frame in zip(captured.frames, stack, strict=True) if frame.place in site)
-    if "+0x" in site and (build_id := next(filter(None, builds), None)):
-        site += f" (build {build_id[:BUILD_ID_DIGITS]})"
-    return replace(crash, stack=stack, site=site, gist=gist)

@@ -13,9 +13,10 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.nodes.crash_kinds import classify_logged_error
+from splitbrain.harness.nodes.crashes.locator import locate_crash
 from splitbrain.harness.nodes.crashes.record import Crash
 from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
-from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime
+from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, find_compared_values
 from splitbrain.harness.nodes.crashes.site import doubt_relayed_error
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
@@ -159,8 +160,10 @@ def _parse_error_report(
     text = text[match.start("stack") : match.end()] if "stack" in match.re.groupindex else text
     crash, message = runtime.read(text), shorten_for_quoting(message)
     kind = classify_logged_error(message, may_be_deliberate=pattern.may_be_deliberate)
-    crash = msgspec.structs.replace(crash, kind=kind, message=message, gist=crash.gist or (message,))
-    return LogError(line_start, doubt_relayed_error(crash), pattern, text)
+    crash = msgspec.structs.replace(
+        crash, kind=kind, message=message, gist=crash.gist or (message,), compared=find_compared_values(text)
+    )
+    return LogError(line_start, locate_crash(doubt_relayed_error(crash)), pattern, text)
 
 
 def _find_matching_lines(

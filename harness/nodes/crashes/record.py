@@ -36,31 +36,55 @@ class Origin(IntEnum):
 
     STORE = 0
     LIBRARY = 1  # a dependency
-    RUNTIME = 2  # also the standard library, and loggers
+    RUNTIME = 2  # also the standard library
     RAISER = 3  # It starts a panic or delivers a signal, so the frames above it only handle the crash.
+    LOGGER = 4  # a library for logging, which may call a sink of the store
 
 
 class Frame(msgspec.Struct, frozen=True, omit_defaults=True):
     function: str  # without what a rebuild changes, such as hashes and the numbers of closures; empty if unknown
     place: str = ""  # a file and line, or a module and offset
     origin: Origin = Origin.STORE
+    may_inline: bool = False  # It lacks debug information, and so also stands for the functions inlined into it.
+    function_in_1_2: str | None = None  # if that release read another name; empty if it ignored the frame
 
     def __str__(self) -> str:
         return f"{self.function or '??'} ({self.place})" if self.place else self.function or "??"
+
+
+class Clues(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a reader has learned about the site, besides the stack. Only `site.py` draws conclusions."""
+
+    is_doubtful: bool = False  # The stack may not be that of the bug.
+    is_overflow: bool = False
+    is_silent_abort: bool = False
+    shows_inlining: bool = False  # The stack would have the inlined functions, if the build had debug information.
+    asserted: Frame | None = None  # the function that an assertion names
+    file: str = ""  # that a Rust panic names
+    is_foreign_file: bool = False
+    projects: tuple[str, ...] = ()  # of each frame, on the JVM and .NET
 
 
 class Crash(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     kind: CrashKind = CrashKind.DELIBERATE_EXIT
     message: str = ""
     gist: tuple[str, ...] = ()  # It has two parts if a heading or a wrapping error precedes the reason.
+    compared: tuple[str, ...] = ()  # the lines with the values of a failed comparison, such as "left: 4"
     stack: tuple[Frame, ...] = ()  # innermost first
+    clues: Clues = Clues()  # until the site is chosen
     site: str = ""
+    site_in_1_2: str | None = None  # None if that release has stored this crash
+    gist_in_1_2: tuple[str, ...] = ()  # if it differs
     source: Source = Source.CRASH_REPORT
     last_words: tuple[str, ...] = ()  # the last lines that are not routine, if it is not identified
 
     @property
     def is_identified(self) -> bool:
         return self.site.startswith("in ")
+
+    def as_in_1_2(self) -> Crash:
+        site = self.site if self.site_in_1_2 is None else self.site_in_1_2
+        return msgspec.structs.replace(self, site=site, gist=self.gist_in_1_2 or self.gist)
 
     @property
     def location(self) -> str:

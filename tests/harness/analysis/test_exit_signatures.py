@@ -78,7 +78,7 @@ CURRENT_NAMES = {
     "signal 11/SIGSEGV/in kv Log Cut": "signal 11/SIGSEGV/in kv::Log::Cut",
     "AssertionError/in cut": "AssertionError/in a.cut",
     "panic the log has a gap at #": "panic the log has a gap at #/in main.apply",
-    "thread # panicked at # no entry": "panic no entry/in src a.rs",
+    "thread # panicked at # no entry": "panic no entry/at src a.rs",
     "Exception in thread # EOFException in Log.read": "EOFException/in Log.read",
     "ERROR AddressSanitizer SEGV in cut": "AddressSanitizer SEGV/in cut",
     "ERROR sync failed EOFException": "EOFException/at C.d",  # The node went on working after it.

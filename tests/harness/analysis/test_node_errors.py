@@ -157,6 +157,26 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
     ]
 
 
+@pytest.mark.parametrize(
+    "last_served, silent, checks",
+    [
+        (20, "n2", ["log"]),
+        (30, "n2", ["liveness", "log"]),
+        (2, "n2", ["liveness", "log"]),
+        (20, "n1 n2", ["liveness", "log"]),
+    ],
+    ids=["halted", "served on", "stuck before", "another node too"],
+)
+def test_panic_explains_only_the_outage_that_begins_with_it(run, last_served, silent, checks):
+    read = {"process": 0, "f": "read", "key": "r0", "workload": "register", "node": "n2", "t": last_served * SECOND}
+    run.log.history = [
+        {**read, "value": None, "i": index, "type": phase} for index, phase in enumerate(("invoke", "ok"))
+    ]
+    run.log.final.unresponsive_nodes = [("register", node) for node in silent.split()]
+    run.write_output("n2", 20, "thread 'raft' panicked at src/a.rs:1:2:\nindex out of bounds: 3\n")
+    assert sorted(finding.check for finding in run.analyze_findings()) == checks
+
+
 @pytest.mark.parametrize("is_healed, outcome", [(True, "violation"), (False, "inconclusive")])
 def test_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
     run.log.final.unresponsive_nodes = [("register", "n2")]

@@ -5,17 +5,24 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.compare.violations import BuildFailures, Excess
-from splitbrain.harness.campaigns.known_failures import read_known_failures
+from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
+from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
+from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
+from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.failure import Match, identify
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure, Match, identify
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.crash_logs.recorder import HERE, read_logs
 from tests.support.harness.fake_campaign import make_result_with_findings, run_campaign_with_findings
 from tests.support.harness.scripted_run import capture_stack, judge_crash
@@ -91,7 +98,7 @@ def test_one_crash_under_an_old_mark_can_be_marked_as_fixed(tmp_path):
 
 def test_campaign_of_an_earlier_release_can_be_marked_after_the_upgrade(tmp_path):
     crash = list_crashes("silent")[0]
-    run_night(tmp_path, replace(crash, part="signal 11", former_signatures=()))
+    run_night(tmp_path, replace(crash, part="signal 11", former_signatures=(), signature_in_1_2=""))
     triage(tmp_path, known_="all")
     assert run_night(tmp_path, crash) == ["known"]
 
@@ -145,3 +152,73 @@ def test_offset_tells_crashes_apart_only_within_one_build(tmp_path):
 def test_mark_of_release_1_1_does_not_cover_what_only_starts_with_its_name_today(tmp_path):
     write_old_mark(tmp_path, "exit/panic no route", EVIDENCE_OF_1_1)
     assert run_night(tmp_path, judge_crash("thread 'main' panicked at src/net.rs:4:5:\nno route\n", 101)) == ["new"]
+
+
+def crash_in(*functions, **more):
+    return judge_crash("", -11, stack=capture_stack(*functions, **more))
+
+
+def test_mark_and_scenario_of_release_1_2_cover_what_they_covered(tmp_path, capsys):
+    first, other = (crash_in("flush", "log_fatal", function) for function in ("load", "apply"))
+    write_old_mark(tmp_path, "exit/signal 11/in flush", "format = 3\n")
+    for finding in (first, other):
+        assert run_night(tmp_path, finding) == ["known"]
+        triage(tmp_path)
+        assert ("2 different crashes" in " ".join(capsys.readouterr().out.split())) == (finding is other)
+    assert run_night(tmp_path, crash_in("load")) == ["new"]
+    assert has_headline(Failure("exit/signal 11/in flush"), [first])
+    assert match_run(identify(first), [other]) is not Match.SAME
+
+
+def test_new_mark_does_not_cover_what_release_1_2_called_the_same(tmp_path):
+    run_night(tmp_path, crash_in("flush", "main"))
+    triage(tmp_path, known_="all")
+    assert run_night(tmp_path, crash_in("flush", "log_fatal", "load")) == ["new"]
+
+
+@pytest.mark.parametrize(
+    "crashes, fork",
+    [
+        ([("apply", 4)], "hiccup was called by apply, load"),
+        ([("load", 4), ("load", 9)], "they are in hiccup (kv.c:4), hiccup (kv.c:9)"),
+        ([("load", 9)], None),
+    ],
+    ids=["other caller", "other line", "moved by a rebuild"],
+)
+def test_night_and_triage_say_if_a_mark_covers_different_stacks(tmp_path, capsys, crashes, fork):
+    run_night(tmp_path, crash_in("hiccup", "load"))
+    triage(tmp_path, known_="all")
+    assert run_night(tmp_path, *(crash_in("hiccup", caller, line=line) for caller, line in crashes)) == ["known"]
+    triage(tmp_path)
+    for text in (" ".join(capsys.readouterr().out.split()), (tmp_path / "results/nightly/summary.md").read_text()):
+        assert fork in text if fork else "different stacks" not in text
+
+
+@pytest.mark.parametrize(
+    "signature, hint",
+    [
+        ("crashng: exit/the disk is full", "did you mean 'crashing: exit/the disk is full'"),
+        ("exit/the disk is full", "names no tested store"),
+        ("crashing: exti/the disk is full", "did you mean exit"),
+        ("crashing: exit/the disk is ful", "has matched no crash"),
+        ("crashing: exit/the disk is full ", "remove the space"),
+        ("crashing:exit/the disk is full", "a space must follow"),
+        ("3fa9c1", "the id of a group"),
+        ("crashing: a node exited unexpectedly: the disk is full", "not the title"),
+        ("crashing: exit/the disk is full", None),
+        ("crashing: exit/the term went back", None),
+        ("etcd: exit/the disk is full", None),
+    ],
+)
+def test_mark_that_can_match_nothing_gets_one_warning(signature, hint):
+    run = Observation("run", ConditionSet(), (Sighting(Failure("exit/the disk is full")),))
+    known, nights = [KnownFailure(signature)], [TargetObservations(Target("crashing", "crashing: "), [run])]
+    warnings = [*find_typos_in_signatures(known), *find_typos_by_runs(known, nights)]
+    assert [hint in warning for warning in warnings] == ([True] if hint else [])
+
+
+@pytest.mark.parametrize("read", [read_known_failures, read_campaign])
+def test_merge_conflict_is_named(tmp_path, read):
+    (tmp_path / "a.toml").write_text('# note\n<<<<<<< HEAD\nname = "a"\n=======\nname = "b"\n>>>>>>> topic\n')
+    with pytest.raises(UsageError, match="merge conflict at line 2"):
+        read(tmp_path / "a.toml")

@@ -79,4 +79,5 @@ def record_crash(log, node, at_ns, **fields):
 
 def capture_stack(*functions, **more):
     frames = enumerate(functions, start=0x100)
-    return {"frames": [{"module": "/bin/kv", "offset": offset, "function": name, **more} for offset, name in frames]}
+    shared = {"module": "/bin/kv", "file": "kv.c", "line": 4, **more}
+    return {"frames": [{"offset": offset, "function": name, **shared} for offset, name in frames]}

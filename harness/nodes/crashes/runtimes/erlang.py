@@ -6,7 +6,6 @@ import re
 
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
-from splitbrain.harness.nodes.crashes.site import find_site
 from splitbrain.harness.util.secrets.masking import mask_strong_secrets
 
 # A frame is a term, such as {kv_log,load,2,[{file,"kv_log.erl"},{line,41}]}, or formatted, as kv_log:load/2.
@@ -39,9 +38,7 @@ def read(text: str) -> Crash:
     stack = tuple(map(_make_frame, matches))
     if not stack:
         return Crash()
-    return Crash(
-        message=gist[0] if gist and start is None else "", gist=tuple(gist), stack=stack, site=find_site(stack)
-    )
+    return Crash(message=gist[0] if gist and start is None else "", gist=tuple(gist), stack=stack)
 
 
 def _find_last_term(text: str) -> str:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 
-from splitbrain.harness.nodes.crashes.record import Crash, Frame
+from splitbrain.harness.nodes.crashes.record import Clues, Crash, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
-from splitbrain.harness.nodes.crashes.site import find_site_across_projects
 
 # These always show a bug, whatever the input or the fault, even if the program only logs them.
 BUGS = "NullPointerException|AssertionError|ClassCastException|ConcurrentModificationException"
@@ -23,9 +22,9 @@ FRAME = re.compile(
     r"(?m)^[ \t]+at (?:[\w.@-]*/)*(?P<name>[\w.$<>-]+)\((?P<file>[\w$]+\.\w+(?::\d+)?|Native Method|Unknown Source)\).*"
 )
 STANDARD = re.compile(
-    r"(javax?|jdk|sun|com\.sun|scala|kotlinx?|clojure|org\.slf4j|ch\.qos|org\.apache\.(log4j|logging|commons)"
-    r"|com\.google\.(common|protobuf)|io\.netty)\."
+    r"(javax?|jdk|sun|com\.sun|scala|kotlinx?|clojure|org\.apache\.commons|com\.google\.(common|protobuf)|io\.netty)\."
 )
+LOGGER = re.compile(r"(java\.util\.logging|org\.slf4j|ch\.qos|org\.apache\.(log4j|logging))\.")
 DEPENDENCY = re.compile(
     r"(org\.(rocksdb|agrona|lmdbjava|mapdb|xerial|jctools|eclipse|springframework)|io\.(grpc|vertx)|it\.unimi"
     r"|picocli|akka|reactor|org\.apache\.(pekko|ratis|thrift)|com\.alipay|io\.(quarkus|micronaut|aeron)"
@@ -40,19 +39,19 @@ def read(text: str) -> Crash:
     causes = re.split(r"(?m)^Caused by: ", trace[0])[::-1] if trace else []
     # A cause lists only the frames that its wrapper lacks.
     matches = [match for cause in causes for match in match_stack(FRAME, cause, within_lines=4)]
-    stack = tuple(map(_make_frame, matches))
+    stack = tuple(make_frame(match["name"], match["file"]) for match in matches)
     if not stack:
         return Crash()
     gist = tuple(EXCEPTION.findall(re.split(r"\n[ \t]+at ", causes[0])[0])[-1:])
     projects = ["".join(PROJECT.findall(match["name"])) for match in matches]
-    site = find_site_across_projects(stack, projects, is_overflow="StackOverflowError" in causes[0])
-    return Crash(gist=gist, stack=stack, site=site)
+    clues = Clues(projects=tuple(projects), is_overflow="StackOverflowError" in causes[0])
+    return Crash(gist=gist, stack=stack, clues=clues)
 
 
-def _make_frame(match: re.Match[str]) -> Frame:
-    function = ".".join(GENERATED.sub("", match["name"]).split(".")[-2:])
-    origin = choose_origin(runtime=STANDARD.match(match["name"]), library=DEPENDENCY.match(match["name"]))
-    return Frame(function, match["file"], origin)
+def make_frame(name: str, file: str) -> Frame:
+    function = ".".join(GENERATED.sub("", name).split(".")[-2:])
+    origin = choose_origin(logger=LOGGER.match(name), runtime=STANDARD.match(name), library=DEPENDENCY.match(name))
+    return Frame(function, file, origin)
 
 
 JVM = Runtime(

@@ -6,10 +6,11 @@ import re
 
 from msgspec.structs import replace
 
-from splitbrain.harness.nodes.crashes.record import Crash, Frame, Origin
+from splitbrain.harness.nodes.crashes.record import Clues, Crash, Frame, Origin
+from splitbrain.harness.nodes.crashes.runtimes.hs_err import parse_frames
 from splitbrain.harness.nodes.crashes.runtimes.native_frames import LIBC, make_frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, match_stack
-from splitbrain.harness.nodes.crashes.site import doubt_site, find_site
+from splitbrain.harness.nodes.crashes.site import list_store_frames
 
 GLOG_FATAL = r"F\d{4,8} [\d:. ]+\S+:\d+\] "
 REDIS_ASSERTION = r"==> \S+:\d+ '.*' is not true"
@@ -17,6 +18,7 @@ HEAP_ERROR = r"double free or corruption \(|free\(\): (?:invalid|double free|cor
 OVERRUN = r"\*\*\* (?:stack smashing|buffer overflow) detected \*\*\*"
 JVM_HEADING = "# A fatal error has been detected by the Java Runtime Environment"
 JVM_CAUSE = re.compile(r"(?m)(?<=^#  )([\w ]+) \(.*")
+JVM_FRAME = re.compile(r"# Problematic frame:\n# (.*)")
 ASSERTIONS = (  # of glibc, and of musl
     re.compile(r".*?(?P<file>\S+:\d+): (?P<symbol>.*): (?P<gist>Assertion [`'].*' failed\.)"),
     re.compile(r"(?P<gist>Assertion failed: .*) \((?P<file>\S+): (?P<symbol>\S+): \d+\)"),
@@ -26,8 +28,8 @@ GIST = re.compile(rf"\w+Sanitizer: (?:(?! on | \(|: ).)*|{REDIS_ASSERTION}|Guru 
 EXACT_LAYOUT = re.compile(rf"Sanitizer: |: runtime error: |^{GLOG_FATAL}|^\*\*\* SIG|{JVM_HEADING}|{REDIS_ASSERTION}")
 MODULE = r"(?P<module>[^\s()]+)\+(?P<offset>0x\w+)"
 BACKTRACE_FRAME = re.compile(  # of backtrace(3)
-    r"(?m)^(?=.*\]$)[ \t]*+(?:#?\d+:? )?(?P<module>[^\s(\[]++)[^\n(]*?"
-    r"(?:\((?:(?P<symbol>.+)\+\w+|\+(?P<offset>0x\w+))?\) ?)?\[0x\w+\]$"
+    r"(?m)^(?=.*\]$)[ \t]*+(?:#?\d+:? )?(?P<module>[^\s(\[]++)(?P<title>.*?)"
+    r"(?:\((?:(?P<symbol>(?![^(\n]*\).*\().+)\+\w+|\+(?P<offset>0x\w+))?\) ?)?\[0x\w+\]$"
 )
 FRAMES = (
     BACKTRACE_FRAME,
@@ -48,16 +50,16 @@ MAX_PREAMBLE_LINES = 40
 def read(text: str) -> Crash:
     line = text.partition("\n")[0]
     stack = _read_stack(text)
-    site = find_site(stack, is_overflow="stack-overflow" in line)
-    if not EXACT_LAYOUT.search(line) and not any(frame.origin is Origin.RAISER for frame in stack):
-        site = doubt_site(site)
+    is_exact = EXACT_LAYOUT.search(line) or any(frame.origin is Origin.RAISER for frame in stack)
+    clues = Clues(is_doubtful=not is_exact, is_overflow="stack-overflow" in line)
     if assertion := next(filter(None, (pattern.match(line) for pattern in ASSERTIONS)), None):
         frame = make_frame(assertion["symbol"], file=assertion["file"])
-        own_site = find_site([frame]) if frame.origin is Origin.STORE else site  # the same with and without a stack
-        return Crash(gist=(assertion["gist"],), stack=stack or (frame,), site=own_site)
+        clues = Clues(asserted=frame) if frame.origin is Origin.STORE else clues
+        return Crash(gist=(assertion["gist"],), stack=stack or (frame,), clues=clues)
     if line.startswith(JVM_HEADING) and (cause := JVM_CAUSE.search(text)):
-        return Crash(message=cause[0], gist=(cause[1],), stack=stack, site=site)
-    return Crash(gist=tuple(GIST.findall(line)[:1]), stack=stack, site=site)
+        stack = stack or parse_frames(JVM_FRAME.findall(text)[:1])
+        return Crash(message=cause[0], gist=(cause[1],), stack=stack, clues=clues)
+    return Crash(gist=tuple(GIST.findall(line)[:1]), stack=stack, clues=clues)
 
 
 def _read_stack(text: str) -> tuple[Frame, ...]:
@@ -65,15 +67,24 @@ def _read_stack(text: str) -> tuple[Frame, ...]:
     start = next(filter(None, (pattern.search(own_text) for pattern in REDIS_STACKS)), None)
     stacks = (list(match_stack(pattern, text[start.end() if start else 0 :], MAX_PREAMBLE_LINES)) for pattern in FRAMES)
     matches = next(filter(None, stacks), [])
-    stack = [make_frame(**match.groupdict("")) for match in matches]
+    stack = [_make_printed_frame(**match.groupdict("")) for match in matches]
     # A signal's trampoline has no symbol there. Unlike the start of a thread, it has the program's frames below it.
     for index, frame in enumerate(stack if matches and matches[0].re is BACKTRACE_FRAME else ()):
         below = stack[index + 1 :]
         is_trampoline = LIBC.match(frame.place) and not frame.function
-        if is_trampoline and below and not below[0].function.startswith("__libc_start") and find_site(below):
+        if is_trampoline and below and not below[0].function.startswith("__libc_start") and list_store_frames(below):
             stack[index] = replace(frame, origin=Origin.RAISER)
             break
     return tuple(stack)
+
+
+def _make_printed_frame(title: str = "", **fields: str) -> Frame:
+    """backtrace(3) calls the program by its process title, such as "postgres: app 10.0.0.1(43191) COMMIT"."""
+    frame = make_frame(**fields)
+    if "(" not in title:
+        return frame
+    has_symbol = fields["symbol"] or fields["offset"]
+    return replace(frame, function_in_1_2=make_frame(title.partition("(")[2]).function if has_symbol else "")
 
 
 NATIVE = Runtime(
@@ -93,7 +104,7 @@ NATIVE = Runtime(
         LogPattern(b"double free or corruption", HEAP_ERROR),
         LogPattern(b"free(): ", HEAP_ERROR),
         LogPattern(b"terminate called ", r"(?P<error>terminate called .*(?:\n +what\(\):.*)?)", may_be_deliberate=True),
-        LogPattern(b"# A fatal error ", JVM_HEADING),
+        LogPattern(b"# A fatal error ", JVM_HEADING, announces_exit=True),
         # Redis and PostgreSQL outlive the crash of a child process.
         LogPattern(b"' is not true", rf"(?:.* # )?(?P<error>{REDIS_ASSERTION})"),
         LogPattern(b"BUG REPORT START", r"=== \w+ BUG REPORT START.*\n.* (?P<error>crashed by signal: (?:7|8|11))\b"),

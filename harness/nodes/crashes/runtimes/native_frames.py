@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from splitbrain.harness.nodes.crashes.record import Frame
+from splitbrain.harness.nodes.crashes.record import Frame, Origin
 from splitbrain.harness.nodes.crashes.runtimes import rust
 from splitbrain.harness.nodes.crashes.runtimes.runtime import choose_origin, remove_nested
 
@@ -42,8 +42,9 @@ def make_frame(symbol: str, module: str = "", offset: str = "", file: str = "") 
         or SYSTEM_HEADER.search(file)
         or not (function or place)
     )
-    origin = choose_origin(raiser=RAISER.match(function), runtime=is_runtime, library=is_library)
-    return Frame(function, place, origin)
+    is_logger = function.startswith(("spdlog::", "boost::log::"))
+    origin = choose_origin(raiser=RAISER.match(function), logger=is_logger, runtime=is_runtime, library=is_library)
+    return Frame(function, place, origin, may_inline=origin is Origin.STORE and not file)
 
 
 def _demangle(symbol: str) -> str:

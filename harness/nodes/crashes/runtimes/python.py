@@ -6,9 +6,9 @@ import re
 from collections.abc import Sequence
 
 from splitbrain.harness.nodes.crashes.last_words import list_notable_lines
-from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Frame
+from splitbrain.harness.nodes.crashes.record import Clues, Crash, CrashKind, Frame
 from splitbrain.harness.nodes.crashes.runtimes.runtime import LogPattern, Runtime, choose_origin, match_stack
-from splitbrain.harness.nodes.crashes.site import MAX_FRAMES, doubt_site, find_site
+from splitbrain.harness.nodes.crashes.site import MAX_FRAMES
 from splitbrain.harness.nodes.crashes.survival import STOPPING
 from splitbrain.harness.nodes.error_lines import looks_like_error
 
@@ -22,6 +22,24 @@ CHAIN = r"\n\n(?:During handling of the above exception|The above exception was 
 # program may catch a KeyError, for example, and raise a different error.
 ERROR = rf"AssertionError\b.*|(?:{BUGS})\b.*(?!.*{CHAIN})"
 TRACEBACK_OF_BUG = rf"(?:{STACK}\S.*{CHAIN})*?(?P<stack>{STACK})(?P<error>{ERROR})"
+# The first member of an exception group that shows a bug. Its lines have a margin, such as "    | ".
+GROUP_WITH_BUG = (
+    r"  \+ Exception Group Traceback .*\n(?: +[|+].*\n)*?"
+    r"(?P<stack>(?P<margin> +\| )Traceback .*\n(?:(?P=margin) .*\n)+)(?P=margin)"
+    rf"(?P<error>AssertionError\b.*|(?:{BUGS})\b.*(?=\n +\+))"
+)
+# What asyncio logs for an exception that nobody has caught, from its calls of `call_exception_handler`
+ASYNCIO_HEADINGS = (
+    "Task exception was never",
+    "Future exception was never",
+    "Unhandled exception in client_connected_cb",
+    "Exception in callback ",
+    "Fatal error: protocol.",
+    "has errored out but its parent",
+    "unhandled exception during asyncio.run",
+)
+# Lines such as "transport: <...>" follow. In debug mode, one of them has a stack.
+ASYNCIO_CONTEXT = r"(?:[a-z_]+: .*\n(?:  File .*\n(?:    .*\n)*)*)*"
 
 MAX_MESSAGE_LINES = 3
 FATAL_ERROR = "Fatal Python error: "
@@ -37,8 +55,9 @@ def read(text: str) -> Crash:
     if text.startswith(FATAL_ERROR):
         current = text[max(0, text.find("Current thread ")) :]
         stack = tuple(map(_make_frame, match_stack(FRAME, current, within_lines=4)))
-        return Crash(stack=stack, site=doubt_site(find_site(stack)))  # The bug is in the native code below.
-    if "Exception Group Traceback" in text.partition("\n")[0] and (member := GROUP_MEMBER.search(text)):
+        return Crash(stack=stack, clues=Clues(is_doubtful=True))  # The bug is in the native code below.
+    is_group = "Exception Group Traceback" in text.partition("\n")[0]
+    if member := GROUP_MEMBER.search(text) if is_group else GROUP_MEMBER.match(text):
         text = member[0].replace(member[1], "")
     cause = last = TRACEBACK.match(text)
     if cause is None or last is None:
@@ -50,15 +69,18 @@ def read(text: str) -> Crash:
     frames = [frame for part in (last, cause)[last is cause :] for frame in FRAME.finditer(part["stack"])]
     stack = tuple(map(_make_frame, reversed(frames[-MAX_FRAMES:])))
     message = last["error"] if last is cause else f"{last['error']} (from {cause['error']})"
-    site = find_site(stack, is_overflow=cause["error"].startswith("RecursionError"))
-    return Crash(message=message, gist=(cause["error"],), stack=stack, site=site)
+    clues = Clues(is_overflow=cause["error"].startswith("RecursionError"))
+    return Crash(message=message, gist=(cause["error"],), stack=stack, clues=clues)
 
 
 def _make_frame(match: re.Match[str]) -> Frame:
     file = match["file"]
     module = file.removesuffix(".py").removesuffix("/__init__").rpartition("/")[2]
     is_inlined = re.fullmatch(r"<\w+comp>", match["name"])  # since Python 3.12
-    origin = choose_origin(runtime=is_inlined or STANDARD.search(file), library=DEPENDENCY.search(file))
+    is_standard = STANDARD.search(file)
+    origin = choose_origin(
+        logger=is_standard and "/logging/" in file, runtime=is_inlined or is_standard, library=DEPENDENCY.search(file)
+    )
     return Frame(f"{module}.{match['name']}", f"{file}:{match['line']}", origin)
 
 
@@ -86,8 +108,15 @@ PYTHON = _Python(
     re.compile(rf"^(  \+ Exception Group )?Traceback \(most recent call last\):|^{FATAL_ERROR}"),
     read,
     patterns=(
-        LogPattern(b"Exception in thread ", rf"Exception in thread .*:\n{TRACEBACK_OF_BUG}"),
-        LogPattern(b"Task exception was never", rf".*Task exception was never retrieved\n.*\n{TRACEBACK_OF_BUG}"),
+        *(
+            LogPattern(b"Exception in thread ", rf"Exception in thread .*:\n{bug}")
+            for bug in (TRACEBACK_OF_BUG, GROUP_WITH_BUG)
+        ),
+        *(
+            LogPattern(heading.encode(), rf".*\n{ASYNCIO_CONTEXT}{bug}")
+            for heading in ASYNCIO_HEADINGS
+            for bug in (TRACEBACK_OF_BUG, GROUP_WITH_BUG)
+        ),
         LogPattern(FATAL_ERROR.encode(), FATAL_ERROR),
     ),
     survivable=re.compile("Traceback"),

@@ -8,8 +8,11 @@ from dataclasses import dataclass
 
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Origin
 from splitbrain.harness.nodes.crashes.site import MAX_FRAMES
+from splitbrain.harness.nodes.error_lines import shorten_for_quoting
 
 MAX_GAP_LINES = 2
+COMPARISON_LINES = 6
+COMPARED_VALUE = re.compile(r"(?i)\s*(left|right|expected|actual|want|got|but( was)?) *: ")
 
 
 @dataclass(frozen=True)
@@ -60,9 +63,16 @@ def match_stack(frame: re.Pattern[str], text: str, within_lines: int) -> Iterato
         yield match
 
 
-def choose_origin(*, raiser: object = None, runtime: object = None, library: object = None) -> Origin:
+def find_compared_values(report: str) -> tuple[str, ...]:
+    lines = report.split("\n", COMPARISON_LINES)[1:COMPARISON_LINES]
+    return tuple(shorten_for_quoting(line) for line in lines if COMPARED_VALUE.match(line))
+
+
+def choose_origin(
+    *, raiser: object = None, logger: object = None, runtime: object = None, library: object = None
+) -> Origin:
     """Takes the results of matches."""
-    matches = {Origin.RAISER: raiser, Origin.RUNTIME: runtime, Origin.LIBRARY: library}
+    matches = {Origin.RAISER: raiser, Origin.LOGGER: logger, Origin.RUNTIME: runtime, Origin.LIBRARY: library}
     return next((origin for origin, match in matches.items() if match), Origin.STORE)
 
 

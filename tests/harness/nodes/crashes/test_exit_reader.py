@@ -10,7 +10,7 @@ from tests.support.harness.crash_logs.recorder import HERE, read_logs
 from tests.support.harness.scripted_run import ScriptedRun, capture_stack, judge_crash
 
 FILES = sorted([*HERE.glob("logs/*.txt"), *HERE.glob("layouts/*.txt")])
-SIGNATURES = json.loads((HERE / "signatures.json").read_text())  # Those under "1.1" were computed by that release.
+SIGNATURES = json.loads((HERE / "signatures.json").read_text())  # Releases 1.1 and 1.2 have computed their own.
 # The layouts whose two crashes share a signature without a captured stack, and whether their last words differ
 MERGED = {
     "engine-assertion": True,
@@ -35,6 +35,7 @@ def test_one_crash_has_one_signature_that_another_does_not_share_if_identified(p
     else:
         assert first.signature != identify(judge_crash(*other)).signature
     assert expected["1.1"] in first.former_signatures
+    assert first.signature_in_1_2 == expected.get("1.2", expected["now"])
 
 
 def test_default_layout_of_each_runtime_is_identified():
@@ -46,7 +47,13 @@ def test_default_layout_of_each_runtime_is_identified():
     "functions, site",
     [
         (["__memmove_avx_unaligned_erms", "kv::Log<int>::cut(unsigned long) [clone .cold]"], "in kv::Log::cut"),
-        (["raise", "abort", "kv_assert_failed", "cut.part.0", "main"], "in cut"),
+        (["raise", "abort", "kv_assert_failed", "cut.part.0", "main"], "in kv_assert_failed from cut"),
+        (["raise", "abort", "assert_failed", "cut", "main"], "in cut"),
+        (["load_or_panic", "main"], "in load_or_panic from main"),
+        (["die", "check_term", "check_all", "serve"], "in die from check_term from check_all from serve"),
+        (["kv::Sink::send", "google::LogMessage::Flush", "google::LogMessageFatal::~LogMessageFatal", "cut"], "in cut"),
+        (["flush", "log_fatal", "cut", "main"], "in flush from log_fatal from cut"),
+        (["cut", "a", "b", "c", "d", "catch_panic", "main"], "in cut"),
         (["raise", "dump_state", "__restore_rt", "cut", "main"], "in cut"),
         (["raise", "abort", "die", "cut", "main"], "in die from cut"),
         (["raise", "abort", "die", "txn_abort", "serve"], "in die from txn_abort from serve"),
@@ -65,7 +72,7 @@ def test_site_is_the_first_frame_of_the_stores_own_code(functions, site):
         ("", -11, "signal 11"),
         ("INFO serving\nFATAL the log has a gap\n", 1, "FATAL the log has a gap"),
         ("INFO serving\n" * 30, 1, "status 1"),
-        ("INFO serving\n", 101, "panic no route/in src net.rs"),
+        ("INFO serving\n", 101, "panic no route/at src net.rs"),
     ],
 )
 def test_panic_that_a_process_has_outlived_does_not_name_its_exit(later, status, name):
@@ -223,3 +230,76 @@ def test_unknown_library_is_named_with_its_caller(heading, frame):
     functions = ["btree.Page.get", "btree.Tree.get", "kv.log.Log.load", "kv.Server.start", "cli.Command.run"]
     finding = judge_crash(heading + "".join(frame % each for each in functions), 1)
     assert finding.part.endswith("/in Page.get from Log.load")
+
+
+RUNNING = WAITING.replace("chan receive", "running")
+JVM_BANNER = (
+    "# A fatal error has been detected by the Java Runtime Environment:\n#\n"
+    "#  SIGSEGV (0xb) at pc=0x7f, pid=4, tid=5\n#\n# Problematic frame:\n# %s\n#\n"
+    "# An error report file with more information is saved as:\n# /data/hs_err_pid4.log\n"
+)
+MAIN_PANIC = "thread 'main' panicked at src/net.rs:4:5:\n%s\n" + BACKTRACE
+TITLED = (
+    'TRAP: failed Assert("held > 0"), File: "latch.c", Line: 8, PID: 1\n'
+    "%s(ExceptionalCondition+0x5)[0x9e]\n%s(ReleaseLatch+0xa)[0x87]\n%s[0x57]\n"
+)
+
+
+def list_signatures(tmp_path, text, code):
+    """Without an exit status, the process lives on."""
+    tmp_path.mkdir(exist_ok=True)
+    run = ScriptedRun(tmp_path)
+    if code:
+        run.exit_node("n1", 1, text, crashed=True, code=code)
+    else:
+        run.write_output("n1", 1, text)
+    return [identify(finding).signature for finding in run.analyze_findings()]
+
+
+@pytest.mark.parametrize(
+    "layout, code, variants, ending",
+    [
+        (
+            TITLED,
+            None,
+            ["postgres: kv 10.0.0.1(431) COMMIT", "postgres: kv [local] idle (aborted)", "pg"],
+            "ReleaseLatch",
+        ),
+        (JVM_BANNER % "C  [libkvjni%s.so+0x16]", -6, ["10017087991580865401", "-372270521851"], "libkvjni#.so+0x16"),
+        (JVM_BANNER % "C  [kv-%s.so+0x16]", -6, ["3f2a9c1e-7b4d-4e8a-9c21-5d6e7f8a9b0c", "a8XkQz"], "kv-#.so+0x16"),
+        ("panic: no entry%s" + RUNNING, 2, ["", " [recovered]", " [recovered, repanicked]"], "no entry/in main.main"),
+        ("panic: unexpected message type %s" + RUNNING, 2, ["MsgApp", "MsgVote"], "type #/in main.main"),
+        (MAIN_PANIC % "a leader got %s", 101, ["Ping", "Vote(true)", "Append { kind: Noop }"], "got #/in kv::send"),
+        (MAIN_PANIC % "end byte index 9 is out of bounds of `%s`", 101, ["ab", "c d"], "bounds/in kv::send"),
+    ],
+    ids=["title", "number", "uuid", "repanic", "constant", "enum", "text"],
+)
+def test_one_crash_has_one_name_and_one_entry(tmp_path, layout, code, variants, ending):
+    runs = [list_signatures(tmp_path / str(n), layout.replace("%s", each), code) for n, each in enumerate(variants)]
+    (signature,) = {name for names in runs for name in names}
+    assert all(runs)
+    assert signature.endswith(ending)
+
+
+@pytest.mark.parametrize("message", ["the step failed: %s", "assertion failed: role == %s", "%s"])
+def test_variant_of_an_error_tells_crashes_apart(message):
+    assert "Corrupt" in identify(judge_crash(MAIN_PANIC % message % "Corrupt", 101)).signature
+
+
+@pytest.mark.parametrize(
+    "frame, ids, site",
+    [
+        ("V  [libjvm.so+0xf5]  Unsafe_GetLong+0x74", "pid=4, tid=5", "in Index.read"),
+        ("V  [libjvm.so+0xf5]  Unsafe_GetLong+0x74", "pid=4, tid=9", "at Unsafe_GetLong"),
+        ("J 91% c2 org.kv.Log.scan(J)J (6 bytes) @ 0x7f [0x7e+0x1]", "", "in Log.scan"),
+    ],
+    ids=["file in a container", "file of another crash", "compiled"],
+)
+def test_crash_of_the_jvm_is_named_after_its_java_frames(tmp_path, frame, ids, site):
+    run = ScriptedRun(tmp_path)
+    (tmp_path / "n1/data").mkdir()
+    frames = f"{frame}\nj  sun.misc.Unsafe.getLong(J)J+4 jdk.unsupported@17\nJ 7 c1 org.kv.Index.read(J)J (8 bytes)\n"
+    (tmp_path / "n1/data/hs_err_pid4.log").write_text(f"# {ids}\n\nNative frames: (J=compiled Java code)\n{frames}\n")
+    run.exit_node("n1", 1, JVM_BANNER % frame, crashed=True, code=-6)
+    (finding,) = run.analyze_findings()
+    assert finding.part == f"signal 6/SIGSEGV/{site}"

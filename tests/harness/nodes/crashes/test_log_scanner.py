@@ -1,6 +1,7 @@
 """Tests that the log scanner finds the bug reports of language runtimes, but nothing that correct stores log."""
 
 import re
+from textwrap import indent
 
 import pytest
 
@@ -21,7 +22,36 @@ JAVA_WRAPPER = "java.io.IOException: failed\n\tat org.kv.Peer.run(Peer.java:3)\n
 HANDLED_TRACEBACK = 'Traceback (most recent call last):\n  File "kv.py", line 7, in load\n    cache[key]\n'
 CHAIN = "\nDuring handling of the above exception, another exception occurred:\n\n"
 
+GROUP = (
+    '  + Exception Group Traceback (most recent call last):\n  |   File "kv.py", line 5, in serve\n'
+    "  | ExceptionGroup: unhandled errors in a TaskGroup (2 sub-exceptions)\n  +-+------ 1 ------\n"
+    f"{indent(HANDLED_TRACEBACK, '    | ')}    | ConnectionResetError\n    +------ 2 ------\n"
+    f"{indent(TRACEBACK, '    | ')}    | %s\n    +------------\n"
+)
+GO_BUGS = (
+    "assignment to entry in nil map",
+    "close of closed channel",
+    "send on closed channel",
+    "interface conversion: interface {} is string, not int",
+    "sync: negative WaitGroup counter",
+)
+RUST_BUGS = (
+    "range end index 5 out of range for slice of length 2",
+    "slice index starts at 3 but ends at 1",
+    "end byte index 5 is out of bounds of `ab`",
+    "removal index (is 4) should be < len (is 2)",
+)
+
 BUG_REPORTS_WITH_FRAMES = [
+    *((f"panic: {bug}\n{GO_STACK}", None) for bug in GO_BUGS),
+    *((f"http: panic serving 10.0.0.1:5: {bug}{GO_STACK}", "raft.(*Log).apply") for bug in GO_BUGS),
+    (f"http2: panic serving 10.0.0.1:5: close of nil channel{GO_STACK}", None),
+    *((f"thread 'a' panicked at src/log.rs:4:5:\n{bug}\n", None) for bug in RUST_BUGS),
+    (f"Unhandled exception in client_connected_cb\ntransport: <Transport>\n{TRACEBACK}AssertionError\n", None),
+    (f"ERROR:asyncio:Exception in callback tick()\nhandle: <Timer>\n{TRACEBACK}KeyError: 1\n", None),
+    (f"Fatal error: protocol.data_received() call failed.\nprotocol: <P>\ntransport: <T>\n{TRACEBACK}KeyError\n", None),
+    (f"Task exception was never retrieved\nfuture: <Task>\n{GROUP % 'AssertionError: two leaders'}", None),
+    (f"Exception in thread raft:\n{GROUP % 'KeyError: 1'}", None),
     ("7:C 01 Jan 2024 # ==> log.c:7 'idx > 0' is not true\n", None),
     ("=== REDIS BUG REPORT START: Cut & paste starting from here ===\n7:C # Redis 7 crashed by signal: 11\n", None),
     ('TRAP: failed Assert("n > 0"), File: "heapam.c", Line: 7, PID: 9\n', None),
@@ -73,6 +103,9 @@ ABORT_REPORTS = [
     "Crash dump is being written to: erl_crash.dump...done\n",
 ]
 HARMLESS_OUTPUTS = [
+    f"http: panic serving 10.0.0.1:5: the client has gone{GO_STACK}",
+    f"Unhandled exception in client_connected_cb\ntransport: <Transport>\n{TRACEBACK}BrokenPipeError\n",
+    f"Task exception was never retrieved\nfuture: <Task>\n{GROUP % 'TimeoutError'}",
     f"WARN closing\njava.io.IOException: ZooKeeperServer not running\n{JAVA_STACK}",
     f'Exception in thread "peer" java.net.SocketException: Connection reset\n{JAVA_STACK}',
     f"WARN torn record\njava.lang.IndexOutOfBoundsException: 3\n{JAVA_STACK}",
@@ -146,3 +179,8 @@ def test_binary_data_and_endless_lines_do_not_hide_an_error(tmp_path):
 def test_truncated_log_has_no_errors(tmp_path):
     (tmp_path / "stderr.log").touch()
     assert list(scan_log(tmp_path / "stderr.log", 10, 500)) == []
+
+
+def test_bug_in_an_exception_group_has_the_site_of_its_member(tmp_path):
+    (error,) = scan_log_content(tmp_path, f"Task exception was never retrieved\nfuture: <T>\n{GROUP % 'KeyError: 1'}")
+    assert (error.crash.gist, error.crash.site) == (("KeyError: 1",), "in kv.apply")
