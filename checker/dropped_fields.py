@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Hashable, Mapping
 
 from .formats.field_roles import VERSION_ROLES
 from .history import OK, History, HistoryError, Op, freeze
 from .ignored_input import IgnoredKind
 from .models.base import ModelError
+from .models.embedded_keys import split_keys_from_values
 from .models.revisions.version_fields import MATCH_FIELDS
 from .questions import make_field_answer
 from .verdict import VALID, Verdict
@@ -35,9 +37,9 @@ def reject_repeated_conditions(history: History, verdict: Verdict) -> None:
         return
     for name in sorted(MATCH_FIELDS.intersection(_list_ignored_fields(verdict))):
         firsts: dict[Hashable, Op] = {}
-        for op in history:
+        for op in split_keys_from_values(history):
             expected = (op.fields or {}).get(name)
-            is_version = str(expected).isdecimal()  # Stores use words and negative numbers for "any".
+            is_version = re.search(r"^(?!-).*\d", str(expected))  # Stores use words and negative numbers for "any".
             if op.type != OK or op.result is False or op.value is None or not is_version:
                 continue
             first = firsts.setdefault((op.key, freeze(expected)), op)

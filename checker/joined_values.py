@@ -24,38 +24,34 @@ class Reading(NamedTuple):
 
 
 def iter_readings(history: History) -> Iterator[Reading]:
-    updates = set(history.functions()) - _READS
-    if updates not in ({"append"}, {"add"}):
-        return
-    (f,) = updates
-    values = [op.value for op in history if op.f == f]
-    results = [op.result for op in history if op.f in _READS and op.type == OK and op.result]
+    functions = set(history.functions())
+    f = "append" if "append" in functions else "add"
+    values = [op.value for op in history if op.f == f] if f in functions else []
+    results = [op.result for op in history if op.f in _READS and op.type == OK and op.result] if values else []
     if not results:
         return
     if all(isinstance(each, list) for each in (*values, *results)):
-        condition, remedy = f"{f} takes a batch of elements", f"record one {f} for each element"
-        parts = [part for op in history for part in _split_batch(op)]
-        yield Reading(
-            condition,
-            remedy,
-            History.placed(parts, [(op.invoked, op.returned) for op in parts]),
-            "grow-only-set" if f == "add" else "key-value",
-        )
-    elif f == "append" and all(isinstance(result, str) for result in results):
-        separator = next((each for each in _SEPARATORS if any(each in result for result in results)), "")
-        condition = f"append joins its values as text{f', with {separator!r} between them' if separator else ''}"
-        texts = (
-            replace(op, value=_terminate(op.value, separator), result=None)
-            if op.f == f
-            else replace(op, result=_terminate(op.result, separator))
-            for op in history
-        )
-        if not (separator and any(separator in str(value) for value in values)):
-            yield Reading(condition, "record each read as a list of the values", History(texts), "kv")
+        parts = [part for op in history for part in (_split_batch(op) if op.f == f else [op])]
+        split = History.placed(parts, [(op.invoked, op.returned) for op in parts])
+        model = "grow-only-set" if f == "add" else "key-value"
+        yield Reading(f"{f} takes a batch of elements", f"record one {f} for each element", split, model)
+    elif f == "append" and "cas" not in functions and all(isinstance(result, str) for result in results):
+        written, read = "".join(map(str, values)), "".join(set(results))
+        separator = next((each for each in _SEPARATORS if each in read and each not in written), "")
+        if separator or not all(isinstance(value, str) for value in values):
+            condition = f"append joins its values as text{f', with {separator!r} between them' if separator else ''}"
+            texts = History(_convert_to_text(op, separator) for op in history)
+            yield Reading(condition, "record each read as a list of the values", texts, "kv")
 
 
 def _split_batch(op: Op) -> list[Op]:
-    return [op] if op.f in _READS else [replace(op, value=element, result=None) for element in op.value]
+    return [replace(op, value=element, result=None) for element in op.value]
+
+
+def _convert_to_text(op: Op, separator: str) -> Op:
+    if op.f in _READS:
+        return replace(op, result=_terminate(op.result, separator))
+    return replace(op, value=_terminate(op.value, separator), result=None)
 
 
 def _terminate(value: Any, separator: str) -> str:

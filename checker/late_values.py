@@ -27,7 +27,9 @@ _READS = frozenset({"read", "get"})
 def use_late_values(history: History) -> History:
     """Moves them into the invocations. Raises `HistoryError` if that would be a guess."""
     late = _list_late_updates(history)
-    if not late:
+    requested = {leaf for op in history for leaf in iter_nested_scalars(op.value)} if late else set()
+    values = {leaf for op in late for leaf in iter_nested_scalars(op.result)} - requested
+    if not values:  # A write of nil may return the value that it has replaced.
         return history
     first, functions = late[0], {op.f for op in late}
     problem = f"this {first.f} has its value only in its completion"
@@ -38,8 +40,6 @@ def use_late_values(history: History) -> History:
             f" may have written: {remedy}",
             first.line,
         )
-    requested = {leaf for op in history for leaf in iter_nested_scalars(op.value)}
-    values = {leaf for op in late for leaf in iter_nested_scalars(op.result)} - requested
     if all(values.isdisjoint(iter_nested_scalars(op.result)) for op in history if op.f in _READS):
         meanings = ",".join(f"{f}=ignored" for f in sorted(functions))
         raise HistoryError(
@@ -53,22 +53,24 @@ def use_late_values(history: History) -> History:
 
 
 def _list_late_updates(history: History) -> list[Op]:
-    """Returns none unless all other updates repeat their value in their completion."""
+    """Leaves out the functions whose results are something else, such as revisions."""
     functions = set(history.functions())
     if not functions <= _UPDATES | _READS | {"delete"} or functions.isdisjoint(_READS):
         return []
-    late = []
+    late, others = [], set()
     for op in _iter_updates_with_results(history):
-        if not _fills_gaps(op.result, op.value) or parse_success_flag(op.result) is not None:
+        if parse_success_flag(op.result) is not None:
+            continue
+        if _fills_gaps(op.result, op.value):
+            late.append(op)
+        else:
+            others.add(op.f)
+        if others >= functions & _UPDATES:
             return []
-        late.append(op)
-    for op in history if late else ():
-        is_silent = op.f in _UPDATES and op.type == OK and op.result is None and op.value is not None
-        # An add without an amount counts, and one that returns a row is that of the model `monotonic`.
-        is_other_add = "add" in functions and isinstance(op.result, int if op.f in _READS else Mapping)
-        if is_silent or is_other_add:
-            return []
-    return late
+    # An add without an amount counts, and one that returns a row is that of the model `monotonic`.
+    if late and any(isinstance(op.result, int if op.f in _READS else Mapping) for op in history):
+        others.add("add")
+    return [op for op in late if op.f not in others]
 
 
 def _iter_updates_with_results(history: History) -> Iterable[Op]:

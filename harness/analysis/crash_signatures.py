@@ -15,7 +15,7 @@ from splitbrain.harness.nodes.error_lines import CRASH_LINE, shorten_for_quoting
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_strong_secrets
 
 MAX_DETAILS = 10
-SOURCE_LINE = re.compile(r"[^/]+?\.\w+:\d+")
+SOURCE_LINE = re.compile(r"[^/]+?\.\w+(?::\d+)+")
 FOLDERS = re.compile(r"(?<![\w/])/\S*/")
 # Without debug information, only its line may tell one Rust panic from another.
 NUMBERS = re.compile(r"(?<!\.rs:)\b\w*\d\w*(?:[ ,.:/+-]+\w*\d\w*)*")

@@ -68,7 +68,7 @@ class LogCheck(NamedTuple):
     findings: list[Finding]
     excused: list[ExcusedCrash]
     error_ranges: list[tuple[Path, int, int]]  # the bytes that show these, which a shortened log must keep
-    occurrences: list[Finding]  # of those findings, the last at each node
+    occurrences: list[Finding]  # of the violations among those findings, each in the order of time
 
 
 def list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:
@@ -114,12 +114,13 @@ def find_logged_errors(exits: NodeExits, reported_exits: Collection[Finding]) ->
     kept = [*(same[0] for same in distinct), *errors][:MAX_KEPT_ERRORS]
     ranges = [(each.file, each.error.offset - MAX_LINE_BYTES, each.error.offset + MAX_REPORT_BYTES) for each in kept]
     findings = [_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]]
-    latest = [
-        replace(finding, node=node, at_ns=at_ns)
+    repeats = [
+        replace(finding, node=each.node, at_ns=each.at_ns)
         for finding, same in zip(findings, distinct, strict=False)
-        for node, at_ns in {each.node: each.at_ns for each in same if each.is_violation}.items()
+        for each in same
+        if each.is_violation
     ]
-    return LogCheck(findings, excused, ranges, latest)
+    return LogCheck(findings, excused, ranges, repeats)
 
 
 def _is_reported(exits: NodeExits, logged: LoggedError, findings: Collection[Finding]) -> bool:

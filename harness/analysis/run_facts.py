@@ -14,7 +14,7 @@ from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits, has
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS
 
-HALT_MARGINS = 5
+HALT_MARGINS = 5  # A fault may keep a node from serving just before its crash.
 
 
 def collect_run_facts(log: RunLog, findings: Sequence[Finding], logged_crashes: Sequence[Finding] = ()) -> RunFacts:
@@ -55,15 +55,13 @@ def _find_halting_crashes(log: RunLog, logged_crashes: Sequence[Finding]) -> fro
         return frozenset()
     served_ns = {event.get("node"): event["t"] for event in correct_responding_nodes(log) if event["type"] == "ok"}
     restarted_ns = {node: at_ns for at_ns, node in sorted(NodeRoles(log).crashes)}
-    halted = {}
+    margin_ns = MARGIN_NS * max(1.0, log.time_scale)
+    first_ns: dict[tuple[str, str], int] = {}  # in each node's last process, which may have outlived that crash
     for crash in logged_crashes:
-        at_ns, started_ns = crash.at_ns or 0, restarted_ns.get(crash.node, -NEVER_NS)
-        margin_ns = MARGIN_NS * max(1.0, log.time_scale)
-        # A fault may have kept the node from serving, and a panic often comes with its end.
-        signs_of_life_ns = served_ns.get(crash.node, 0), started_ns, log.last_heal_ns
-        has_stopped = (
-            max(signs_of_life_ns[:2]) < at_ns + margin_ns and at_ns < max(signs_of_life_ns) + HALT_MARGINS * margin_ns
-        )
-        if crash.node in silent and has_stopped:
-            halted[crash.node] = compute_finding_signature(crash)
+        if crash.node in silent and (crash.at_ns or 0) + margin_ns > restarted_ns.get(crash.node, -NEVER_NS):
+            first_ns.setdefault((crash.node, compute_finding_signature(crash)), crash.at_ns or 0)
+    halted: dict[str, str] = {}
+    for (node, signature), at_ns in first_ns.items():
+        if -margin_ns < at_ns - max(served_ns.get(node, 0), restarted_ns.get(node, 0)) < HALT_MARGINS * margin_ns:
+            halted.setdefault(node, signature)
     return frozenset(halted.values() if silent == halted.keys() or has_lost_majority(log, halted) else ())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 
@@ -67,7 +68,10 @@ def _find_fork(tonight: Sequence[TargetSighting], all_nights: Sequence[TargetSig
     """Says where the call paths of one signature part. Lines move with a rebuild, so they count only within a build."""
     comparable: dict[object, list[tuple[str, ...]]] = {}
     for sighting in all_nights:
-        paths = (tuple(frame.partition(" (")[0] for frame in path) for path in sighting.call_paths)
+        paths = (
+            tuple(_drop_line(frame, is_site=not index) for index, frame in enumerate(path))
+            for path in sighting.call_paths
+        )
         comparable.setdefault(parse_signature(sighting.failure.signature).error, []).extend(paths)
     for sighting in tonight:
         comparable.setdefault((sighting.target, sighting.failure.signature), []).extend(sighting.call_paths)
@@ -80,3 +84,9 @@ def _find_fork(tonight: Sequence[TargetSighting], all_nights: Sequence[TargetSig
                 return f"{callee} was called by {listed}" if callee else f"they are in {listed}"
             callee = names[0]
     return None
+
+
+def _drop_line(frame: str, *, is_site: bool) -> str:
+    """A column, which Rust prints, outlasts most rebuilds. It tells apart two methods of one name in one file."""
+    column = re.search(r":\d+:(\d+)\)$", frame) if is_site else None
+    return frame.partition(" (")[0] + (f" (column {column[1]})" if column else "")

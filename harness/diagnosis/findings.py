@@ -77,7 +77,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     former_signatures: tuple[str, ...] = ()  # what release 1.1 may have called a crash, even if that is the same
     signature_in_1_2: str = ""  # likewise for that release
     stack: tuple[str, ...] = ()  # of a crash, innermost first
-    call_paths: tuple[tuple[str, ...], ...] = ()  # of each occurrence of an identified crash: its function and callers
+    call_paths: tuple[tuple[str, ...], ...] = ()  # of each occurrence of a crash: its function and callers
     last_words: tuple[str, ...] = ()  # of each occurrence of a crash that is not identified, with masked values
     # From the operation that the response contradicts, to the first response that did. It is None if unknown, or if no
     # rollback of the store can explain the anomaly. For liveness, it is the time in which requests failed.

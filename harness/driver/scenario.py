@@ -15,7 +15,7 @@ from splitbrain.harness.adapters.builtin.builds import get_simulator_overrides_f
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
-from splitbrain.harness.diagnosis.failure import identify_primary
+from splitbrain.harness.diagnosis.failure import Failure, identify_primary
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.admin.replace import REPLACE
@@ -70,6 +70,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     generator_version: Annotated[int, msgspec.Meta(ge=1, le=GENERATOR_VERSION)] = 1
     round_ns: int = 0  # If this is set, the faults repeat with this period.
     signature: str = ""  # of the failure; scenarios of earlier releases have only `failure`
+    signature_in_1_2: str = ""  # of a crash; without it, `signature` may itself be of that release
 
 
 def unroll_rounds(scenario: Scenario) -> Scenario:
@@ -166,8 +167,10 @@ def build_replay_scenario(
 
 
 def record_failure(scenario: Scenario, failure: FailedCheck | None, findings: Sequence[Finding]) -> Scenario:
-    primary = identify_primary(findings)
-    return msgspec.structs.replace(scenario, failure=failure, signature=primary.signature if primary else "")
+    primary = identify_primary(findings) or Failure("")
+    return msgspec.structs.replace(
+        scenario, failure=failure, signature=primary.signature, signature_in_1_2=primary.signature_in_1_2
+    )
 
 
 def encode_scenario(scenario: Scenario) -> bytes:

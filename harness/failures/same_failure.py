@@ -34,7 +34,7 @@ def find_expected_failure(scenario: Scenario) -> Failure | None:
     """A scenario of an earlier release may name only a check, such as `history`."""
     failed = scenario.failure
     if scenario.signature:
-        return Failure(scenario.signature)
+        return Failure(scenario.signature, signature_in_1_2=scenario.signature_in_1_2)
     if failed is None:
         return None
     if failed.check == Check.HISTORY or failed.check not in set(Check):

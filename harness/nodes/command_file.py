@@ -16,17 +16,23 @@ COMMAND_FILE = "command.txt"
 
 def write_command(node_folder: Path, command: Sequence[str]) -> None:
     """Also masks what looks like a secret, since an adapter or a Compose file may have one that is no setting."""
-    words = []
-    for previous, word in pairwise(("", *command)):
-        text = mask_secrets(word).replace(f"{node_folder}/", f"nodes/{node_folder.name}/")
-        for start, end in sorted(
-            find_secrets(previous.lstrip("-") if previous.startswith("-") and "=" not in previous else "", text),
-            reverse=True,
-        ):
-            text = f"{text[:start]}***{text[end:]}"
-        words.append(text)
+    words = [mask_secrets(word).replace(f"{node_folder}/", f"nodes/{node_folder.name}/") for word in command]
+    words = [_mask_argument(previous, word) for previous, word in pairwise(("", *words))]
     with suppress(OSError):  # The node's start reports a full disk.
         (node_folder / COMMAND_FILE).write_text(f"{shlex.join(words)}\n", encoding="utf-8", errors="replace")
+
+
+def _mask_argument(previous: str, word: str) -> str:
+    if word.startswith("-") and "=" in word:
+        option, _, value = word.partition("=")
+        return f"{option}={_mask_argument(option, value)}"
+    option = previous if previous.startswith("-") and "=" not in previous else ""
+    spans = find_secrets(option.lstrip("-"), word)
+    if not spans and find_secrets("command", f"{option} {word}"):
+        return "***"
+    for start, end in sorted(spans, reverse=True):
+        word = f"{word[:start]}***{word[end:]}"
+    return word
 
 
 def read_command(node_folder: Path) -> str | None:

@@ -16,7 +16,8 @@ from splitbrain.harness.util.text import escape_markdown, escape_markdown_prose,
 MAX_LINE_LENGTH = 400
 # What a finding tells Splitbrain's user to change. Runs store their findings as text, also those of earlier releases.
 ADVICE = re.compile(
-    r"(^|; )(if .*`\w+( = \w+)?` in (the|its) adapter|a build with (symbols|debug information) would .*)$"
+    r"(^|; )(if .*`\w+( = \w+)?` in (the|its) adapter|a build with (symbols|debug information) would .*"
+    r"|.*`triage` can mark .*)$"
 )
 
 

@@ -48,6 +48,16 @@ CASES = {
     "late values, lost": ([*late("write", 1, 2), read(None)], ASKS),
     "late values, one unknown": ([*late("write", 1), op("write", type="info"), read(1), read(2)], ASKS),
     "late values with keys": ([op("write", ["x", None], ["x", 1]), op("read", ["x", None], ["x", None])], ASKS),
+    "late values after a plain write": ([op("write", 0), *late("write", 1, 2), read(None)], ASKS),
+    "late values and a cas": (
+        [*late("write", 1, 2), op("cas", [2, 3], True), read(3), *late("write", 4), read(4)],
+        "valid",
+    ),
+    "lines": ([*echoed("put", "x 1"), *echoed("append", "x 2"), read("x 1\nx 2")], ASKS),
+    "conditions of two keys": (
+        [*(op("append", [key, 1], sent={"if_match": 0}) for key in "ab"), op("read", ["a", None], ["a", [1]])],
+        "valid",
+    ),
     "late elements": ([*late("add", 5, 6), read([5, 6])], "valid"),
     "nil that returns the old value": ([op("write", 1), op("write", None, 1), read(None)], "valid"),
     "nil that returns a revision": ([op("write", "a", 1), op("write", None, 2), read(None)], "valid"),

@@ -85,7 +85,8 @@ class BisectedFailure:
     def _is_same(self, seen: Failure) -> bool:
         own, other = (Failure(drop_offsets(each.signature)) for each in (self.failure, seen))
         is_mutual = match_failure(own, other) is match_failure(other, own) is Match.SAME
-        return is_mutual or own.signature in {*seen.former_signatures, drop_offsets(seen.signature_in_1_2)}
+        former = () if self.failure.signature_in_1_2 else (*seen.former_signatures, drop_offsets(seen.signature_in_1_2))
+        return is_mutual or own.signature in former
 
 
 def _is_complete(run: RunResult) -> bool:

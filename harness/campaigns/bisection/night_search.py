@@ -120,7 +120,9 @@ class NightSearch:
         )
         if self._has_fallback:
             spec = spec._replace(max_batches_until_failure=MAX_REPLAYS_UNTIL_FAILURE)
-        failure = Failure(bisection.signature.removeprefix(self._prefix), is_unexplained=bisection.is_unexplained)
+        signature = bisection.signature.removeprefix(self._prefix)
+        # Release 1.2 made no bisections, so this must not match what that called other crashes.
+        failure = Failure(signature, is_unexplained=bisection.is_unexplained, signature_in_1_2=signature)
         search = FailureSearch(bisection.commits, BisectedFailure(failure), spec, bisection.runs)
         runner = FailureRunner(search, recipe, make_local_pool(recipe, max_jobs), progress)
         self._run_search(search, runner, has_time_for, MAX_BATCHES * recipe.batch_size)

@@ -52,7 +52,8 @@ ANONYMOUS = re.compile(r"::\{\w+\}$")  # a Rust closure or async block whose fun
 # JNI and the like unpack a library under a temporary name, such as librocksdbjni10017087991580865401.so.
 RANDOM_PART = re.compile(
     r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}|[\da-f]{16,}(?<!\d{16})\b|-?\d{5,}"
-    r"|(?<=[-_.])(?![A-Z]?[a-z]+\b)(?=[a-z\d]*[A-Z])[A-Za-z\d]{6,}"
+    r"|(?<=[-_.])(?![A-Z]?[a-z]+\b)(?=[a-z\d]*[A-Z])[A-Za-z\d]{6,}|(?<=[-_.])(?=[a-z\d]*\d[a-z])[a-z\d]{6,}"
+    r"|(?<=jni)[A-Za-z\d]{6,}"
 )
 GO_PATH_ERROR = re.compile(
     r"\b(open|read|write|sync|l?stat|mkdir|remove|rename|truncate|close|seek)( [^\s/]*/\S*){1,2}: "
@@ -91,19 +92,19 @@ def find_site(stack: Sequence[Frame], clues: Clues) -> str:
         frames = sorted((each for each in frames if counts[_name(each)] >= MIN_RECURSION), key=_name)[:1] or frames
     if not frames:
         return ""
-    start = _count_reporting_frames(frames, stack, clues)
-    end = next((index for index in range(start, len(frames)) if not _may_be_helper(frames[index])), None)
-    chain = frames[:1] if end is None else frames[: end + 1]
+    chain = frames[: _find_own_frame(frames, _count_reporting_frames(frames, stack, clues)) + 1]
     own, names = chain[-1], list(dict.fromkeys(map(_name, _shorten_libraries(chain))))
     is_certain = (
-        all(frame.function and not ANONYMOUS.search(frame.function) for frame in (chain[0], own))
+        chain[0].function
+        and own.function
+        and not any(map(_hides_function, chain, [*chain[1:], own]))
         and len(names) <= MAX_NAMES
         and not _has_helper_name(own)
         and not (own.may_inline and (len(chain) > 1 or clues.shows_inlining))
         and not own.place.startswith("libjvm.so")
         and not any(frame.function.startswith("v8::") for frame in stack)  # The store's own frames have no names.
     )
-    return f"{'in' if is_certain else 'at'} {' from '.join(names[-MAX_NAMES:])}" if all(names) else ""
+    return f"{'in' if is_certain else 'at'} {' from '.join(names[:MAX_NAMES])}" if all(names) else ""
 
 
 def find_site_across_projects(find: FindSite, stack: Sequence[Frame], clues: Clues) -> str:
@@ -125,9 +126,9 @@ def list_store_frames(stack: Sequence[Frame]) -> list[Frame]:
 
 
 def list_call_path(crash: Crash) -> list[Frame]:
-    """Returns the own frame of an identified crash, and its first callers. A recursion has no such path."""
-    frames, own = list_store_frames(crash.stack), crash.location.rpartition(" from ")[2]
-    if not crash.is_identified or sum(frame.function == own for frame in frames) >= MIN_RECURSION:
+    """Returns the own frame of a crash, and its first callers. A recursion has no such path."""
+    frames, own = list_store_frames(crash.stack), crash.location.rpartition(" from ")[2].partition(", ")[0]
+    if not own or sum(frame.function == own for frame in frames) >= MIN_RECURSION:
         return []
     return [frame for frame in dropwhile(lambda frame: frame.function != own, frames) if frame.function][
         : 1 + PATH_CALLERS
@@ -171,6 +172,20 @@ def _count_reporting_frames(frames: Sequence[Frame], stack: Sequence[Frame], clu
         if is_reporter or (position and raised[position - 1].origin is Origin.LOGGER):
             count = max(count, index)
     return count
+
+
+def _find_own_frame(frames: Sequence[Frame], start: int) -> int:
+    """A thread of a dependency has no frame of the store. If nothing but helpers is left, all of them are named."""
+    has_store = any(frame.origin is Origin.STORE for frame in frames[start:])
+    is_shared = _may_be_helper if has_store else _has_helper_name
+    return next((index for index in range(start, len(frames)) if not is_shared(frames[index])), len(frames) - 1)
+
+
+def _hides_function(frame: Frame, caller: Frame) -> bool:
+    """An anonymous frame may be any function of its file, unless it is the closure of a helper."""
+    return bool(ANONYMOUS.search(frame.function)) and not (
+        frame.function.endswith("{closure}") and _has_helper_name(caller)
+    )
 
 
 def _shorten_libraries(chain: Sequence[Frame]) -> list[Frame]:

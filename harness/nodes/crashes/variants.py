@@ -14,35 +14,26 @@ from splitbrain.harness.nodes.crashes.record import Crash
 
 GO_REPANIC = re.compile(r" \[recovered(, repanicked)?\]")
 RUST_SLICED_TEXT = re.compile(r"(?<=out of bounds) of `.*|(?<=char boundary); it is inside .*| when slicing `.*")
-ERROR = re.compile(r"(?i)\b(err|error|fail\w*|fatal|cannot|can't|unable|could)\b(?!.*\b(state|role|message)\b)|Os \{")
-# Rust's `{:?}`: a name in the middle of a sentence, and its fields
-DEBUG_VALUE = re.compile(r"(?<=[\w:,=>][ =])(?![A-Z]+\b)(?!\w*Err)[A-Z]\w*(\(.*\)| \{.*\}|\(.*| \{.*)?")
-# In any language, a constant after one of these nouns
-NAMED_VALUE = re.compile(
-    r"(?P<noun>(?i:\b(state|role|type|message|msg|request|response|command|event|mode|phase|variant))(?: is)?:? )"
-    r"(?!\w*(Err|Exception))<?[A-Z][\w.]*"
+CUE = r"(?i:\b(state|role|type|message|msg|request|response|command|event|entry|mode|phase|variant|unexpected|got))"
+# In any language, a constant after a cue
+NAMED_VALUE = re.compile(rf"(?P<before>{CUE}( is)?:? )(?!\w*(Err|Exception)|EOF)<?[A-Z][\w.]*")
+# Rust's `{:?}`: a name and its fields. After a colon it is usually an error, so there it needs a cue.
+DEBUG_VALUE = re.compile(
+    rf"(?P<before>([\w,=>][ =]|{CUE}: |(?i:\b(unexpected|unhandled|unknown|invalid|unreachable)\b)[\w ]*: )[`'(]?"
+    r"|^panic: (?=\w+(\(.*\)| \{.*\})? is ))(?![A-Z]+\b|\w*Err)[A-Z]\w*(\(.*\)| \{.*\}|\(.*| \{.*)?"
+)
+# From here on, a message is about an error, or quotes source code.
+VERBATIM = re.compile(
+    r"(?i)(?<!internal )\b(err|errors?|fail\w*|assertion|due to|because)\b|\b(cannot|unable|could not)\b[^:{(]*: |Os \{"
 )
 
 
 def mask_variants(crash: Crash) -> Crash:
     gist = tuple(RUST_SLICED_TEXT.sub("", GO_REPANIC.sub("", part)) for part in crash.gist)
     is_relayed = any(frame.function.endswith("result::unwrap_failed") for frame in crash.stack)
-    if (
-        len(gist) == 1
-        and crash.site
-        and not is_relayed
-        and not re.search(r"(?i)assertion (failed|[`'])|`Err`", gist[0])
-    ):
-        gist = (
-            _mask_rust_panic(gist[0]) if "panicked at " in crash.message else NAMED_VALUE.sub(r"\g<noun>#", gist[0]),
-        )
+    if len(gist) == 1 and crash.site and not is_relayed and not gist[0].startswith("panic: called `"):
+        verbatim = VERBATIM.search(gist[0])
+        end = verbatim.start() if verbatim else len(gist[0])
+        pattern = DEBUG_VALUE if "panicked at " in crash.message else NAMED_VALUE
+        gist = (pattern.sub(lambda value: f"{value['before']}#" if value.start() < end else value[0], gist[0]),)
     return crash if gist == crash.gist else replace(crash, gist=gist, gist_in_1_2=crash.gist)
-
-
-def _mask_rust_panic(gist: str) -> str:
-    heading, colon, text = gist.partition(": ")
-    value = DEBUG_VALUE.search(text)
-    words = text[: value.start() + len("Os {")] if value else ""
-    if ERROR.search(words.removeprefix("internal error: ")):
-        return gist
-    return heading + colon + DEBUG_VALUE.sub("#", text)

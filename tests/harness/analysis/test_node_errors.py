@@ -173,7 +173,9 @@ def test_panic_explains_only_the_outage_that_begins_with_it(run, last_served, si
         {**read, "value": None, "i": index, "type": phase} for index, phase in enumerate(("invoke", "ok"))
     ]
     run.log.final.unresponsive_nodes = [("register", node) for node in silent.split()]
-    run.write_output("n2", 20, "thread 'raft' panicked at src/a.rs:1:2:\nindex out of bounds: 3\n")
+    run.add_fault("pause", "n1", 31, 32)
+    for seconds in (20, 30):
+        run.write_output("n2", seconds, "thread 'raft' panicked at src/a.rs:1:2:\nindex out of bounds: 3\n")
     assert sorted(finding.check for finding in run.analyze_findings()) == checks
 
 

@@ -36,7 +36,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 NODES = ("n1", "n2", "n3", "n4", "n5")
 PLAN = Plan()
 KINDS = tuple((name, f) for name in PLAN.workloads for f in WORKLOADS[name].kinds)
-NO_CRASHES = CrashCheck([], [], [], has_ended_run=False)
+NO_CRASHES = CrashCheck([], [], [], has_ended_run=False, logged=[])
 
 
 def make_passing_log() -> RunLog:

@@ -17,7 +17,7 @@ from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
-from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.driver.scenario import generate_scenario, record_failure
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
@@ -170,10 +170,14 @@ def test_mark_and_scenario_of_release_1_2_cover_what_they_covered(tmp_path, caps
     assert match_run(identify(first), [other]) is not Match.SAME
 
 
-def test_new_mark_does_not_cover_what_release_1_2_called_the_same(tmp_path):
+def test_new_mark_and_scenario_do_not_cover_what_release_1_2_called_the_same(tmp_path):
     run_night(tmp_path, crash_in("flush", "main"))
     triage(tmp_path, known_="all")
-    assert run_night(tmp_path, crash_in("flush", "log_fatal", "load")) == ["new"]
+    other = crash_in("flush", "log_fatal", "load")
+    assert run_night(tmp_path, other) == ["new"]
+    expected = find_expected_failure(record_failure(generate_scenario(Plan()), None, [crash_in("flush", "main")]))
+    assert not has_headline(expected, [other])
+    assert BisectedFailure(expected).count_runs([make_result_with_findings(Plan(), other)])[0] == 0
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,10 @@ def test_report_of_a_crash_has_both_values_and_the_command_line_but_no_advice(tm
     update_json_file(folder / "run.json", findings=msgspec.to_builtins(run.analyze_findings()))
     node_folder = folder / "nodes/n1"
     node_folder.mkdir(parents=True, exist_ok=True)
-    write_command(node_folder, ["kv", f"--dir={node_folder}/data", "--password", "hunter22", "--token=hunter23"])
+    write_command(
+        node_folder,
+        ["kv", f"--dir={node_folder}/data", "--password", "hunter22", "--token=a hunter23", "-a", "hunter24!"],
+    )
     text = (write_counterexample(folder) / "explain.md").read_text()
     assert all(part in text for part in ("left: 41", "right: 97", "kv --dir=nodes/n1/data --password"))
     assert not any(part in text for part in ("log_ignore", "hunter2"))

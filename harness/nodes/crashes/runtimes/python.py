@@ -31,7 +31,6 @@ GROUP_WITH_BUG = (
 # What asyncio logs for an exception that nobody has caught, from its calls of `call_exception_handler`
 ASYNCIO_HEADINGS = (
     "Task exception was never",
-    "Future exception was never",
     "Unhandled exception in client_connected_cb",
     "Exception in callback ",
     "Fatal error: protocol.",

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from splitbrain.harness.nodes.crashes.record import Clues, Crash, Frame, Origin
 from splitbrain.harness.nodes.crashes.runtimes.runtime import (
     LogPattern,
@@ -58,8 +60,14 @@ def read(text: str) -> Crash:
     own_text = re.split(r"\n.*\bpanicked at ", text, maxsplit=1)[0]
     # An error's numbered causes look like frames.
     start = re.match(r"(?i)(?:.*\n){1,30}?stack backtrace:$", own_text, re.MULTILINE)
-    matches = match_stack(FRAME, own_text[start.end() if start else 0 :], within_lines=4)
+    matches = list(match_stack(FRAME, own_text[start.end() if start else 0 :], within_lines=4))
     stack = _keep_frames_without_lines([make_frame(match["name"], match["file"] or "") for match in matches])
+    # Release 1.2 stopped reading at a frame such as `load<u8, u8>`.
+    unread = (
+        i for i, match in enumerate(matches) if match["file"] and " " in match["name"] and "::" not in match["name"]
+    )
+    end = next(unread, len(stack))
+    stack = (*stack[:end], *(replace(frame, function_in_1_2="") for frame in stack[end:]))
     if not any("::" in frame.function for frame in stack):
         stack = ()
     if panic is None:

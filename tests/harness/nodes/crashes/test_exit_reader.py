@@ -49,6 +49,7 @@ def test_default_layout_of_each_runtime_is_identified():
         (["__memmove_avx_unaligned_erms", "kv::Log<int>::cut(unsigned long) [clone .cold]"], "in kv::Log::cut"),
         (["raise", "abort", "kv_assert_failed", "cut.part.0", "main"], "in kv_assert_failed from cut"),
         (["raise", "abort", "assert_failed", "cut", "main"], "in cut"),
+        (["write_line", "log_fatal", "check_quorum"], "at write_line from log_fatal from check_quorum"),
         (["load_or_panic", "main"], "in load_or_panic from main"),
         (["die", "check_term", "check_all", "serve"], "in die from check_term from check_all from serve"),
         (["kv::Sink::send", "google::LogMessage::Flush", "google::LogMessageFatal::~LogMessageFatal", "cut"], "in cut"),
@@ -266,10 +267,15 @@ def list_signatures(tmp_path, text, code):
             "ReleaseLatch",
         ),
         (JVM_BANNER % "C  [libkvjni%s.so+0x16]", -6, ["10017087991580865401", "-372270521851"], "libkvjni#.so+0x16"),
-        (JVM_BANNER % "C  [kv-%s.so+0x16]", -6, ["3f2a9c1e-7b4d-4e8a-9c21-5d6e7f8a9b0c", "a8XkQz"], "kv-#.so+0x16"),
+        (
+            JVM_BANNER % "C  [kv-%s.so+0x16]",
+            -6,
+            ["3f2a9c1e-7b4d-4e8a-9c21-5d6e7f8a9b0c", "a8XkQz", "k3j9x2ab"],
+            "kv-#.so+0x16",
+        ),
         ("panic: no entry%s" + RUNNING, 2, ["", " [recovered]", " [recovered, repanicked]"], "no entry/in main.main"),
         ("panic: unexpected message type %s" + RUNNING, 2, ["MsgApp", "MsgVote"], "type #/in main.main"),
-        (MAIN_PANIC % "a leader got %s", 101, ["Ping", "Vote(true)", "Append { kind: Noop }"], "got #/in kv::send"),
+        (MAIN_PANIC % "cannot handle %s", 101, ["Ping", "Vote(true)", "Append { kind: Noop }"], "handle #/in kv::send"),
         (MAIN_PANIC % "end byte index 9 is out of bounds of `%s`", 101, ["ab", "c d"], "bounds/in kv::send"),
     ],
     ids=["title", "number", "uuid", "repanic", "constant", "enum", "text"],
@@ -281,7 +287,16 @@ def test_one_crash_has_one_name_and_one_entry(tmp_path, layout, code, variants, 
     assert signature.endswith(ending)
 
 
-@pytest.mark.parametrize("message", ["the step failed: %s", "assertion failed: role == %s", "%s"])
+@pytest.mark.parametrize(
+    "message",
+    [
+        "the loop stopped: %s",
+        "failed to apply message: %s",
+        "the step failed with %s",
+        "assertion failed: role == %s",
+        "%s",
+    ],
+)
 def test_variant_of_an_error_tells_crashes_apart(message):
     assert "Corrupt" in identify(judge_crash(MAIN_PANIC % message % "Corrupt", 101)).signature
 
