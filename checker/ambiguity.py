@@ -14,6 +14,7 @@ import msgspec
 
 from .budget import BudgetMeter
 from .check import check
+from .dropped_fields import reject_repeated_conditions
 from .formats.field_roles import ENTRY_PREFIX, FieldRoles
 from .formats.http_status import is_http_status_field_name
 from .formats.tabular.cell_parsing import is_failure_word, strip_and_lowercase_cell
@@ -271,6 +272,7 @@ def compare_with_other_models(
                 f"{_format_explanation_suffix(invalid, f'For {invalid.model}')}"
             ).with_answers(make_model_answer(verdict.model), make_model_answer(name))
     _reject_if_reads_may_be_siblings(history, verdict)
+    reject_repeated_conditions(history, verdict)
     for reading in iter_readings(split_keys_from_values(history)) if verdict.verdict == INVALID else ():
         if _has_opposite_verdict(reading.history, make_model(reading.model), meter, verdict):
             raise ModelError(

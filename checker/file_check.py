@@ -22,7 +22,7 @@ from .ambiguity import (
 )
 from .budget import Budget, BudgetMeter, OutOfBudgetError
 from .check import Interrupted, check, find_linearization_witness
-from .dropped_fields import reject_repeated_conditions, reject_unused_roles
+from .dropped_fields import reject_unused_roles
 from .expiry_hints import compare_with_expiry
 from .formats import history_loader
 from .history import History, HistoryError, Op
@@ -104,8 +104,6 @@ def check_file(
         if order == TIME:
             history = timestamp_order.reorder_by_time(history)
         model = model or find_declared_model(history)
-        if _may_have_late_values(model, options):
-            history = use_late_values(_normalize_function_names(history, None))
         history, chosen_model = _choose_model(history, model, init, options)
         meter = BudgetMeter(budget)
         verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
@@ -113,7 +111,6 @@ def check_file(
         reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
         verdict = _reconsider_fields(history, chosen_model, meter, verdict, fields or {})
         if model is None:
-            reject_repeated_conditions(history, verdict)
             verdict = compare_with_other_models(history, verdict, meter, init, options)
         time_warnings = _check_timestamps(history, chosen_model, meter, verdict, order)
         verdict.warnings = [*history.warnings, *time_warnings, *verdict.warnings]
@@ -204,6 +201,8 @@ def _choose_model(
 
     Returns (history, model). The history's functions are renamed to the names that the model uses.
     """
+    if _may_have_late_values(name, options):
+        history = use_late_values(_normalize_function_names(history, None))
     if name is None:
         history = _normalize_function_names(history, None)
         return history, resolve_model(infer_model_name(history), init, options)

@@ -76,6 +76,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "checker": {
             "",
             "budget",
+            "dropped_fields",
             "explain.sufficiency",
             "explain.text_formatting",
             "fate.classifier",

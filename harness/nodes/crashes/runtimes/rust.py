@@ -40,7 +40,9 @@ LIBRARY_BUGS = (
 ROOT_CAUSE = re.compile(r"\n\nCaused by:(?:\n +(?:\d+: )?(.*))+")
 FRAME = re.compile(r"(?m)^ +\d+: +(?:0x\w+ - )?(?P<name>\S+|.*::.*|\S+<.*>)$(?:\n +at (?P<file>\S+))?")
 BACKTRACE = re.compile(r"(?m)^stack backtrace:\n(?: .*\n?)*")
-RAISER = re.compile(r"rust_begin_unwind|rust_panic|^core::panicking::|^std::panicking::(begin_panic|panic_with_hook)")
+RAISER = re.compile(
+    r"rust_begin_unwind|rust_panic\w*$|^core::panicking::|^std::panicking::(begin_panic|panic_with_hook)"
+)
 STANDARD = re.compile(
     r"(std|core|alloc|hashbrown|backtrace|anyhow|eyre|color_eyre|log|slog|tracing\w*|tokio)::|__?rust"
 )
