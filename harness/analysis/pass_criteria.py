@@ -390,6 +390,8 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
             # Count only the successes during the planned faults, even if the run was extended. A store that rejected
             # its clients during those faults must not pass by serving them later.
             minimum, count = share, under_planned_faults[kind]
+            if MIN_SUCCESSES_PER_KIND <= count < minimum:
+                count += _count_mismatches(log, kind, start_ns, planned_end_ns)
         else:
             # Require just a few successes. If the run was made longer than planned, count those from the extra time
             # too.
@@ -435,6 +437,17 @@ def _format_operation_kind(kind: OperationKind) -> str:
     """Returns a label such as "register read". If workload and operation have the same name, it appears only once."""
     workload, f = kind
     return f if workload == f else f"{workload} {f}"
+
+
+def _count_mismatches(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> int:
+    """A cas that found another value was served. A replay has many, since it sends the recorded comparisons."""
+    if kind[1] != "cas":
+        return 0
+    unsuccessful = sum(
+        (workload, f) == kind and type_ != "ok" and after_ns < end_ns <= until_ns
+        for end_ns, workload, f, type_ in log.operations.completions
+    )
+    return max(0, unsuccessful - len(_list_failures(log, kind, after_ns, until_ns)))
 
 
 def _list_failures(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> list[FailedOperation]:
