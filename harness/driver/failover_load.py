@@ -2,6 +2,10 @@
 
 The usual load stops before the fault, since a client would retry an open update at the new leader. The fault follows
 the last update at once, before the followers have learned of its commit. The reads ask for the keys updated last.
+
+If the old leader is only cut off or paused, there are *two leaders* for a while. Once the successor has served some
+reads, its clients alone resume the usual load, and those of the old leader read what they update. Many stores let a
+read wait for earlier updates, so a single update at the old leader would hide its stale reads.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ from enum import Enum, auto
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.changed_keys import build_reads, can_read_at_any_time
+from splitbrain.harness.record.failover import isolates_leader
 from splitbrain.harness.record.fault_history import has_live_leader
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.read_only_failovers import is_read_only_failover
@@ -34,6 +39,7 @@ class _Phase(Enum):
     AWAITING_UPDATES = auto()  # The failover is due, but the cluster may not have recovered from earlier faults.
     DRAINING = auto()
     FAILING_OVER = auto()
+    TWO_LEADERS = auto()
 
 
 class FailoverLoad:
@@ -54,10 +60,15 @@ class FailoverLoad:
         # By worker. An entry is outdated once its worker is free: an invocation may be skipped.
         self._open_updates: dict[int, Op] = {}
         self._reading_workers: set[int] = set()
+        self._isolation: Fault | None = None  # the failover's fault, if the old leader survives it
+        self._old_leader = ""
+        self._successor: str | None = None
+        self._successor_reads = 0
 
     @property
     def is_read_only(self) -> bool:
-        return self._phase in {_Phase.DRAINING, _Phase.FAILING_OVER}
+        """Returns whether some node must get no updates."""
+        return self._phase in {_Phase.DRAINING, _Phase.FAILING_OVER, _Phase.TWO_LEADERS}
 
     def is_first_update_pending(self, now_ns: int) -> bool:
         """Returns whether the new leader still lacks the update that tells a stale read from a lost update."""
@@ -67,8 +78,16 @@ class FailoverLoad:
         """Advances the failover, and returns whether the `due` faults have to wait. Otherwise they must start now."""
         if unrecovered:
             self._successes_since_fault = 0
+        self._successor = self._find_successor(unrecovered)
+        if self._phase is _Phase.TWO_LEADERS:
+            if not self._successor:
+                self._enter(_Phase.USUAL_LOAD, now_ns)
+            return bool(due)
         if self._phase is _Phase.FAILING_OVER:
-            if unrecovered:
+            if self._successor and self._successor_reads >= RECENT_UPDATES:
+                self._reads.clear()
+                self._enter(_Phase.TWO_LEADERS, now_ns)
+            elif unrecovered:
                 self._enter(_Phase.FAILING_OVER, now_ns)
             elif self._log.plan.has_leader and not has_live_leader(self._log):
                 self._successes_since_fault = 0
@@ -76,9 +95,23 @@ class FailoverLoad:
                 self._successes_since_fault = 0
                 self._enter(_Phase.USUAL_LOAD, now_ns)
             return bool(due)
-        return any(map(is_read_only_failover, due)) and not self._prepare_failover(free, now_ns)
+        fault = next(filter(is_read_only_failover, due), None)
+        return fault is not None and not self._prepare_failover(fault, free, now_ns)
 
-    def _prepare_failover(self, free: Sequence[int], now_ns: int) -> bool:
+    def _find_successor(self, unrecovered: AbstractSet[str]) -> str | None:
+        if self._isolation is None or self._isolation.id not in unrecovered:
+            return None
+        leader = self._find_leader(self._isolation)
+        return None if leader == self._old_leader else leader
+
+    def _find_leader(self, fault: Fault) -> str:
+        return self._log.leader_before(NEVER_NS, self._log.role_of_fault(fault))[1]
+
+    def _select_clients(self, node: str | None, workers: Sequence[int]) -> list[int]:
+        nodes = self._log.plan.topology.client_nodes
+        return [worker for worker in workers if nodes[worker % len(nodes)] == node]
+
+    def _prepare_failover(self, fault: Fault, free: Sequence[int], now_ns: int) -> bool:
         """Returns whether the fault may start."""
         if self._phase is _Phase.USUAL_LOAD:
             self._enter(_Phase.AWAITING_UPDATES, now_ns)
@@ -93,6 +126,8 @@ class FailoverLoad:
         if self._open_updates.keys() - free and now_ns < self._deadline_ns:
             return False
         self._reads = deque(self._list_reads()) or self._reads
+        self._isolation = fault if isolates_leader(fault) else None
+        self._old_leader, self._successor_reads = self._find_leader(fault), 0
         self._enter(_Phase.FAILING_OVER, now_ns)
         return True
 
@@ -112,13 +147,19 @@ class FailoverLoad:
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         if now >= self._log.times.faults_end_ns or (self._phase is _Phase.FAILING_OVER and now >= self._deadline_ns):
             self._phase = _Phase.USUAL_LOAD
-        invocation = self._next_read(now, free) if self.is_read_only else self.usual_load.next_invocation(now, free)
+        if self._phase is _Phase.TWO_LEADERS:
+            read = self._next_read_at_old_leader(free)
+            invocation = read or self.usual_load.next_invocation(now, self._select_clients(self._successor, free))
+        elif self.is_read_only:
+            invocation = read = self._next_read(now, free)
+        else:
+            invocation, read = self.usual_load.next_invocation(now, free), None
         if invocation is None:
             return None
         op, worker = invocation.op, invocation.worker
         self._open_updates.pop(worker, None)
         self._reading_workers.discard(worker)
-        if self.is_read_only:
+        if read:
             self._reading_workers.add(worker)
         elif not WORKLOADS[op.workload].is_read(op.f, op.value):
             self._open_updates[worker] = op
@@ -129,9 +170,17 @@ class FailoverLoad:
             return None
         self._read_due_ns = now + round(SECOND / min(self._log.plan.rate or MAX_READ_RATE, MAX_READ_RATE))
         self._reads.rotate(-1)
-        return Invocation(self._reads[-1], free[0], *self._timeouts.sample(free[0]))
+        worker = (self._select_clients(self._successor, free) or free)[0]
+        return Invocation(self._reads[-1], worker, *self._timeouts.sample(worker))
+
+    def _next_read_at_old_leader(self, free: Sequence[int]) -> Invocation | None:
+        if not self._reads or not (workers := self._select_clients(self._old_leader, free)):
+            return None
+        return Invocation(self._reads.pop(), workers[0], *self._timeouts.sample(workers[0]))
 
     def next_due_ns(self, free: Sequence[int]) -> int:
+        if self._phase is _Phase.TWO_LEADERS:
+            return self.usual_load.next_due_ns(self._select_clients(self._successor, free))
         if not self.is_read_only:
             return self.usual_load.next_due_ns(free)
         return self._read_due_ns if free else NEVER_NS
@@ -141,6 +190,8 @@ class FailoverLoad:
         if worker in self._reading_workers:  # No generator expects this result.
             self._reading_workers.remove(worker)
             self._successes_since_fault += op.type == "ok"
+            if op.type == "ok" and self._select_clients(self._successor, [worker]):
+                self._successor_reads += 1
             return
         self.usual_load.observe(op)
         if (update := self._open_updates.pop(worker, None)) and op.type == "ok":
@@ -148,6 +199,8 @@ class FailoverLoad:
             self._first_update_deadline_ns = 0
             if op.workload in self._readable_workloads:
                 self._recent_updates.append(update)
+                if self._phase is _Phase.TWO_LEADERS:
+                    self._reads = deque(self._list_reads()[:1])
 
     def final_ops(self) -> list[Op]:
         return self.usual_load.final_ops()

@@ -17,6 +17,7 @@ from splitbrain.harness.analysis.live_rules import (
     check_enough_ops_succeeded_before_faults,
     find_criteria_needing_longer_run,
 )
+from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.fault_injection import (
     end_or_cancel_remaining_faults,
@@ -24,7 +25,7 @@ from splitbrain.harness.driver.fault_injection import (
     run_due_fault_actions,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
-from splitbrain.harness.driver.operations import invoke_operation
+from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events
 from splitbrain.harness.driver.sick_leaders import compute_extra_load_ns
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -34,6 +35,7 @@ from splitbrain.harness.record.fault_history import (
     has_live_leader,
     has_op_succeeded_since_last_heal,
 )
+from splitbrain.harness.search.read_only_failovers import is_read_only_failover
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -61,10 +63,17 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
         is_read_only = isinstance(load, FailoverLoad) and load.is_read_only
         source = loop.inspector if loop.inspector and not is_read_only else load
         while invocation := source.next_invocation(now_ns, idle_workers):
-            invoke_operation(loop, invocation)
+            invoke_operation(loop, invocation, _choose_first_node(loop, invocation.worker))
         update_progress_line(loop, now_ns, note)
         wake_at_ns = min(until_ns, source.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
         await_and_handle_cluster_events(loop, loop.start_ns + wake_at_ns)
+
+
+def _choose_first_node(loop: LoopState, worker: int) -> str:
+    """Keeps clients from sending updates to the leader that they knew before a read-only failover, also in a replay."""
+    if worker != ANY_IDLE_WORKER and any(map(is_read_only_failover, loop.fault_scheduler.active_faults.values())):
+        return loop.home_node_of(loop.workers[worker])
+    return ANY_NODE
 
 
 def run_fault_free_baseline(loop: LoopState) -> None:

@@ -1,7 +1,8 @@
-"""Tests read-only failovers: their plan, their load in the simulator, and a real store that needs them."""
+"""Tests read-only failovers: their plan, their load in the simulator, and real stores that need them."""
 
 import sys
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -15,7 +16,7 @@ from splitbrain.harness.search.read_only_failovers import READ_ONLY_PARAMETER, i
 from splitbrain.harness.sim.run import drive_simulated_run, simulate
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
-from tests.support.harness import redis_server
+from tests.support.harness import queued_reads_store, redis_server
 
 ADAPTER = f"""
 from splitbrain.protocols import Redis
@@ -95,7 +96,24 @@ def test_a_workload_without_reads_goes_on():
 def test_chaos_finds_a_leader_that_is_stale_until_its_first_commit(splitbrain, tmp_path, bug, status):
     (tmp_path / "store.py").write_text(ADAPTER)
     excluded = [f"-{name}" for name, each in FAULT_TYPES.items() if each.schedule_policy and name != "kill"]
-    seeds = "--seeds 8" if status == 1 else "--seed 1"  # Eight misses in a row are no bad luck.
+    seeds = "--seeds 1..8" if status == 1 else "--seed 1"  # Eight misses in a row are no bad luck.
     options = f"--system store.py --set bug={bug} --nodes 3 --rate 80 --time 15 --skip-experiments {seeds}"
     result = splitbrain("run", *options.split(), "--faults", ",".join(["chaos", *excluded]), cwd=tmp_path)
     assert result.returncode == status, result.stdout + result.stderr
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("bug, status", [("no-quorum", 1), ("none", 0)])
+def test_a_failover_finds_an_old_leader_that_is_stale_until_its_first_update(splitbrain, tmp_path, bug, status):
+    (tmp_path / "store.py").write_text(queued_reads_store.ADAPTER)
+    parameters = {"order": ("n1", "n2", "n3"), READ_ONLY_PARAMETER: True}
+    faults = [
+        Fault(f"cut-{start}", "partition", "isolate-leader", ("leader",), parameters, start * SECOND, end * SECOND)
+        for start, end in [(1, 6), (8, 13)]
+    ]
+    (tmp_path / "faults.json").write_bytes(msgspec.json.encode(faults))
+    seeds = "--seeds 1..3" if status == 1 else "--seed 1"  # On a busy machine, an update may be open at the cut.
+    options = f"--system store.py --set bug={bug} --nodes 3 --rate 40 --time 18 --schedule faults.json {seeds}"
+    result = splitbrain("run", *options.split(), "--skip-adapter-check", "--skip-experiments", cwd=tmp_path)
+    assert result.returncode == status, result.stdout + result.stderr
+    assert ("stale read" in result.stdout.lower()) == bool(status)
