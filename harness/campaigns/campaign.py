@@ -40,6 +40,7 @@ from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
 from splitbrain.harness.campaigns.experiments import (
     add_violations_of_experiments,
+    compute_reserved_seconds,
     compute_total_budget_seconds,
     run_experiments_on_new_failures,
 )
@@ -64,6 +65,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 
 HASHED_PACKAGES = ("harness", "checker", "workloads")
+EXPERIMENTS_SHARE = 1 / 3  # of the time after the comparisons; they get more if the bisections end early
 
 
 def run_campaign(
@@ -142,13 +144,16 @@ def _explain_failures(
     *,
     with_experiments: bool,
 ) -> None:
-    """Experiments get the time that the bisections leave: a failure's commit says more than its conditions."""
+    """A failure's commit says more than its conditions, so experiments get time only once a commit has been named."""
     budget_seconds = compute_total_budget_seconds(report)
     # Without a budget, the time for the two does not depend on how long shrinking and comparisons have taken.
     started = runs_ended if report.metadata.budget_seconds else time.monotonic()
     if bisections:
         seconds = budget_seconds - report.results.elapsed_seconds - (time.monotonic() - started)
-        bisections.run_all(report, seconds)
+        wanted_seconds = (
+            compute_reserved_seconds(report.results, report.known, budget_seconds) if with_experiments else 0
+        )
+        bisections.run_all(report, seconds, min(EXPERIMENTS_SHARE * seconds, wanted_seconds))
     # This comes last, because it may leave threads behind, and all other steps fork.
     if with_experiments:
         run_experiments_on_new_failures(report, progress, time.monotonic() - started)

@@ -61,9 +61,14 @@ class NightBisections:
             seconds += max(MIN_RESERVED_SECONDS, RESERVED_RUNS * tally.wall_seconds / max(1, tally.run_count))
         return seconds
 
-    def run_all(self, report: CampaignReport, seconds: float) -> None:
-        """Ctrl-C stops the bisections, but not the campaign."""
+    def run_all(self, report: CampaignReport, seconds: float, spare_seconds: float) -> None:
+        """Leaves `spare_seconds` of that time once a failure has its commit. Ctrl-C stops only the bisections."""
         deadline = time.monotonic() + seconds
+
+        def has_time_for(run_seconds: float) -> bool:
+            has_answer = any(each.bisection.signature and each.bisection.culprit for each in searches)
+            return time.monotonic() + run_seconds + (spare_seconds if has_answer else 0) < deadline
+
         try:
             comparisons = summarize_comparisons(report.metadata, report.compared)
             triggers = list_triggers(report.results, report.known)
@@ -75,7 +80,7 @@ class NightBisections:
             ]
             if searches:
                 with interrupt_after(max(0.0, seconds) + OVERTIME_SECONDS):
-                    self._advance_searches(searches, lambda run_seconds: time.monotonic() + run_seconds < deadline)
+                    self._advance_searches(searches, has_time_for)
         except KeyboardInterrupt:
             self._progress.print_message("interrupted: the next night goes on with the bisections")
         except Exception:  # Nothing may keep the campaign from reporting the failure itself.

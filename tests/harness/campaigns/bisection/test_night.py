@@ -118,6 +118,7 @@ class Project:
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     monkeypatch.setattr(campaign_module, "run_experiments_on_new_failures", lambda *_: None)
+    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 0.0)
     monkeypatch.setattr(job_dispatcher, "compute_reserved_seconds", lambda *_: 0.0)
     return Project(tmp_path, monkeypatch)
 
@@ -333,12 +334,26 @@ def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, 
     assert runs + len(project.bisected) <= 30
 
 
-def test_experiments_get_only_the_time_that_the_bisection_leaves(project, monkeypatch):
+def test_first_bisection_leaves_no_time_for_experiments(project, monkeypatch):
+    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 600)
     project.play(0)
-    spent_seconds = []
-    monkeypatch.setattr(campaign_module, "run_experiments_on_new_failures", lambda *args: spent_seconds.append(args[2]))
     assert project.play(12, 4, time="12m")[0].runs == 6
-    assert spent_seconds == [6 * RUN_SECONDS]
+
+
+def test_bisections_leave_time_for_experiments_once_a_commit_is_named(project, monkeypatch):
+    answers, advance = [], night_search.NightSearch.advance
+
+    def ask_before_and_after(search, has_time_for, *others):
+        late = project.now + 110 * RUN_SECONDS  # 114 minutes are left after the night's runs
+        answers.append(has_time_for(late - project.now))
+        advance(search, has_time_for, *others)
+        answers.append(has_time_for(late - project.now))
+
+    monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 600)
+    monkeypatch.setattr(night_search.NightSearch, "advance", ask_before_and_after)
+    project.play(0)
+    project.play(12, 4)
+    assert answers == [True, False]
 
 
 def make_comparison(low, high, limit="p50=10%", figure="p50", combination="", commit=""):
