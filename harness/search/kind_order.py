@@ -18,7 +18,14 @@ from splitbrain.harness.faults.process.kill import KILL
 COARSE_MOVES = frozenset({"swizzle", "lagging-follower"})  # Random partitions reach their states too.
 # A third each for overwritten tails, torn records and snapshot installs. These moves are drawn at random. If their
 # tries decided, the long search history of an earlier release would make them catch up for nights.
-DENSE_MOVE_WEIGHTS = {"handover": 3, "deposed-leader": 1, "followers-lose-power": 2, "all-disks-fail": 2, "relapse": 4}
+DENSE_MOVE_WEIGHTS = {
+    "handover": 3,
+    "deposed-leader": 1,
+    "followers-lose-power": 2,
+    "all-disks-fail": 2,
+    "relapse": 2,
+    "stalled-catch-up": 2,
+}
 DENSE_MOVE_PROBABILITY = 0.65
 FIRST_ROUND_DENSE_MOVE_PROBABILITY = 0.25
 

@@ -10,13 +10,16 @@ names do not help, because they differ from store to store. So it uses two heuri
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+
+from msgspec.structs import replace
 
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.real import get_real_node_controller
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
+    ASSUMED_FAILOVER_SECONDS,
     LEADER_POLL_SECONDS,
     START_TIMEOUT_SECONDS,
     ActiveInjection,
@@ -30,6 +33,7 @@ from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, ClockBusyError
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
+ANY_RENAME = TrapSpec(TrapMode.BEFORE, pattern="rename *")
 # A rule for intercepting a node's file system calls that records them, but blocks none.
 RECORD_ONLY = TrapSpec(None)
 
@@ -52,6 +56,7 @@ STALL_SHARE = 1 / 4
 LONG_STALL_SHARE = 1.5
 # After its clock has resumed, a candidate gets this fraction of a failover to reconnect to restarted nodes.
 RECONNECT_SHARE = 0.1
+MAX_HELD_RENAMES = 3
 
 
 class SyncBlocker:
@@ -66,11 +71,11 @@ class SyncBlocker:
         self.blocked_point: str | None = None
         self._script, self._trap = script, trap
         self._disks = get_real_node_controller(script).ctx.disks
-        self._has_ever_blocked = False
+        self.has_ever_blocked = False
         step = script.controls.steps.begin_anew(Effect.SLOWDOWN, [node], f"the disk of {node} was held")
         self._disks.arm_trap(node, trap)
         injection = Injection(
-            "held sync", partial(self._disks.disarm_trap, node), lambda: self._has_ever_blocked or None
+            "held sync", partial(self._disks.disarm_trap, node), lambda: self.has_ever_blocked or None
         )
         self.active_injection = script.track_injection(
             step, injection, f"began to hold the disk of {node}", f"released the disk of {node}"
@@ -78,7 +83,7 @@ class SyncBlocker:
 
     def is_node_blocked(self) -> bool:
         self.blocked_point = self.blocked_point or self._disks.trap_state(self.node).fired_at
-        self._has_ever_blocked |= self.blocked_point is not None
+        self.has_ever_blocked |= self.blocked_point is not None
         return self.blocked_point is not None
 
     async def wait_until_blocked(self, timeout_seconds: float) -> None:
@@ -144,6 +149,35 @@ class CampaignBlocker(SyncBlocker):
             raise ScriptAbortedError from error
         script.record_line(f"let the clock of {self.node} go on")
         await script.sleep(RECONNECT_SHARE * script.failover_seconds)
+
+
+class RenameBlocker(SyncBlocker):
+    """Holds a node before a rename, and cuts it off until its election timer has fired.
+
+    Most stores install a snapshot with a rename. They rename other files too, so each kind of file is held once.
+    """
+
+    def __init__(self, script: Script, node: str) -> None:
+        super().__init__(script, node, ANY_RENAME)
+
+    async def interrupt_until(self, condition: Callable[[], bool], timeout_seconds: float) -> bool:
+        """Returns False after a timeout, which starts anew with each held rename."""
+        script = self._script
+        # A measured failover is far too short if its election was already under way.
+        min_seconds = ASSUMED_FAILOVER_SECONDS * script.controls.time_scale
+        while await script.wait_until(
+            lambda: self.is_node_blocked() or condition(), timeout_seconds, TRAP_POLL_SECONDS
+        ):
+            if self.blocked_point is None:
+                return True
+            self.record_blocked_point()
+            isolation = script.isolate(self.node)
+            await script.sleep(max(min_seconds, LONG_STALL_SHARE * script.failover_seconds))
+            held_points = self._trap.avoid | {self.blocked_point}
+            self._trap = replace(ANY_RENAME, avoid=held_points) if len(held_points) < MAX_HELD_RENAMES else RECORD_ONLY
+            self.advance_to_next_call()
+            script.undo(isolation)
+        return False
 
 
 async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:

@@ -47,7 +47,13 @@ DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items
 OPERATOR_TYPES = frozenset({"members", "transfer"})
 # The plain name `compound` lacks these moves, so that seeds keep their faults.
 EXTRA_COMPOUND_FAULTS = tuple(
-    move.name for move in (*operator_scenarios.MOVES, *sick_leader_scenarios.MOVES, leader_election_scenarios.LATE_DATA)
+    move.name
+    for move in (
+        *operator_scenarios.MOVES,
+        *sick_leader_scenarios.MOVES,
+        leader_election_scenarios.LATE_DATA,
+        restart_scenarios.STALLED_CATCH_UP,
+    )
 )
 BASIC_COMPOUND_FAULTS = tuple(name for name in DEFAULT_COMPOUND_FAULTS if name not in EXTRA_COMPOUND_FAULTS)
 

@@ -4,7 +4,7 @@ python server.py BEHAVIOUR DATA_FOLDER ADDRESS PEER...
 
 Each request is a transaction of steps [f, key, value]. Followers forward it to the leader. The status 503 means that
 it has not taken effect, and 409 that it was rolled back. `behaviours.py` lists the behaviours, except those
-of `tests/harness/faults/compound/test_late_data.py`.
+of the tests in `tests/harness/faults/compound/`.
 """
 
 import ctypes
@@ -21,7 +21,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from raft import COMMIT_SECONDS, MAX_BATCH, Raft, Refused
+from raft import COMMIT_SECONDS, HEARTBEAT_SECONDS, MAX_BATCH, Raft, Refused
 
 ONSET = 100  # Behaviours that need no fault begin at this index of the log, after about 3 s of load.
 BRIEF_SECONDS = 1.5  # well within the recovery timeout
@@ -83,7 +83,7 @@ def give_up(message):
 
 
 class Node(Raft):
-    has_failed_over = False
+    has_failed_over = has_caught_up = is_installing = False
     applied_at = elected_at = onset_at = started_at = 0.0
     chosen_key = None
 
@@ -100,6 +100,27 @@ class Node(Raft):
         # A smaller batch has reached the end of the leader's log, so only a later request can have brought more.
         is_late = 0 < len(entries) < min(MAX_BATCH, len(self.log) - index) and self.log[-1][0] == self.term
         return super().must_replace(index, entries) or shows("late-append-truncates", when=is_late)
+
+    def receive(self, message):
+        if self.is_installing:
+            self._reset_timer()
+            time.sleep(HEARTBEAT_SECONDS)
+            return {"term": self.term, "ok": False, "commit": self.commit_index}
+        reply = super().receive(message)
+        is_catching_up = is_restart and not self.has_caught_up and reply["ok"] and message.get("entries")
+        if shows("installs-snapshot", "campaigns-during-install", when=is_catching_up):
+            self.has_caught_up = self.is_installing = True
+            threading.Thread(target=self.install_snapshot, daemon=True).start()
+        return reply
+
+    def install_snapshot(self):
+        """Only goes through the motions: the entries are in the log."""
+        term, temporary = self.term, Path(FOLDER, "snapshot.tmp")
+        temporary.touch()
+        temporary.rename(Path(FOLDER, "snapshot"))
+        if shows("campaigns-during-install", when=self.term > term):
+            fail_assertion("state == FOLLOWER")
+        self.is_installing = False
 
     def on_elected(self):
         self.has_failed_over, self.elected_at = self.has_served, time.monotonic()
