@@ -15,16 +15,17 @@ from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.process.kill import KILL
 
-COARSE_MOVES = frozenset({"swizzle", "lagging-follower"})  # Random partitions reach their states too.
-# A third each for overwritten tails, torn records and snapshot installs. These moves are drawn at random. If their
-# tries decided, the long search history of an earlier release would make them catch up for nights.
+# Random partitions or `stalled-catch-up` reach their states too.
+COARSE_MOVES = frozenset({"swizzle", "lagging-follower", "relapse"})
+# For overwritten tails, torn records and snapshot installs, which take the longest. These moves are drawn at random. If
+# their tries decided, the long search history of an earlier release would make them catch up for nights.
 DENSE_MOVE_WEIGHTS = {
     "handover": 3,
     "deposed-leader": 1,
     "followers-lose-power": 2,
     "all-disks-fail": 2,
     "relapse": 2,
-    "stalled-catch-up": 2,
+    "stalled-catch-up": 1,
 }
 DENSE_MOVE_PROBABILITY = 0.65
 FIRST_ROUND_DENSE_MOVE_PROBABILITY = 0.25
