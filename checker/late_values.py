@@ -7,13 +7,14 @@ returned one of them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import math
+from collections.abc import Hashable, Iterable, Mapping
 from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
 
-from .history import INFO, OK, ColumnarOperations, History, HistoryError, Op
+from .history import FAIL, INFO, OK, ColumnarOperations, History, HistoryError, Op
 from .history_columns import OK_CODE
 from .models.history_warnings import iter_nested_scalars
 from .models.results.meanings import parse_success_flag
@@ -27,10 +28,10 @@ _READS = frozenset({"read", "get"})
 def use_late_values(history: History) -> History:
     """Moves them into the invocations. Raises `HistoryError` if that would be a guess."""
     late = _list_late_updates(history)
-    requested = {leaf for op in history for leaf in iter_nested_scalars(op.value)} if late else set()
-    values = {leaf for op in late for leaf in iter_nested_scalars(op.result)} - requested
-    if not values:  # A write of nil may return the value that it has replaced.
+    if not late or _may_return_replaced_values(history, late):
         return history
+    requested = {leaf for op in history if op.f != "cas" for leaf in iter_nested_scalars(op.value)}
+    values = {leaf for op in late for leaf in iter_nested_scalars(op.result)} - requested
     first, functions = late[0], {op.f for op in late}
     problem = f"this {first.f} has its value only in its completion"
     remedy = "record each value in the invocation"
@@ -71,6 +72,21 @@ def _list_late_updates(history: History) -> list[Op]:
     if late and any(isinstance(op.result, int if op.f in _READS else Mapping) for op in history):
         others.add("add")
     return [op for op in late if op.f not in others]
+
+
+def _may_return_replaced_values(history: History, late: Iterable[Op]) -> bool:
+    """A real write of nil may return the old value, which an earlier update must then have written."""
+    first_written: dict[Hashable, int] = {}
+    for op in history:
+        if op.f in _UPDATES and op.type != FAIL:
+            value = op.value[-1:] if op.f == "cas" and isinstance(op.value, list) else op.value
+            for leaf in iter_nested_scalars(value):
+                first_written.setdefault((op.key, leaf), op.invoked)
+    return all(
+        first_written.get((op.key, leaf), math.inf) < (op.returned or 0)
+        for op in late
+        for leaf in iter_nested_scalars(op.result[-1:] if op.f == "cas" and isinstance(op.result, list) else op.result)
+    )
 
 
 def _iter_updates_with_results(history: History) -> Iterable[Op]:

@@ -441,7 +441,7 @@ def _format_operation_kind(kind: OperationKind) -> str:
 
 def _count_mismatches(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> int:
     """A cas that found another value was served. A replay has many, since it sends the recorded comparisons."""
-    if kind[1] != "cas":
+    if kind[1] != "cas" or not log.expected.replays_operations:
         return 0
     unsuccessful = sum(
         (workload, f) == kind and type_ != "ok" and after_ns < end_ns <= until_ns

@@ -17,10 +17,9 @@ from enum import Enum, auto
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.changed_keys import build_reads, can_read_at_any_time
-from splitbrain.harness.record.failover import isolates_leader
 from splitbrain.harness.record.fault_history import has_live_leader
 from splitbrain.harness.record.run_log import RunLog
-from splitbrain.harness.search.read_only_failovers import is_read_only_failover
+from splitbrain.harness.search.read_only_failovers import has_two_leaders, is_read_only_failover
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
@@ -126,7 +125,7 @@ class FailoverLoad:
         if self._open_updates.keys() - free and now_ns < self._deadline_ns:
             return False
         self._reads = deque(self._list_reads()) or self._reads
-        self._isolation = fault if isolates_leader(fault) else None
+        self._isolation = fault if has_two_leaders(fault) else None
         self._old_leader, self._successor_reads = self._find_leader(fault), 0
         self._enter(_Phase.FAILING_OVER, now_ns)
         return True

@@ -35,7 +35,7 @@ from splitbrain.harness.record.fault_history import (
     has_live_leader,
     has_op_succeeded_since_last_heal,
 )
-from splitbrain.harness.search.read_only_failovers import is_read_only_failover
+from splitbrain.harness.search.read_only_failovers import has_two_leaders
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -71,7 +71,7 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
 
 def _choose_first_node(loop: LoopState, worker: int) -> str:
     """Keeps clients from sending updates to the leader that they knew before a read-only failover, also in a replay."""
-    if worker != ANY_IDLE_WORKER and any(map(is_read_only_failover, loop.fault_scheduler.active_faults.values())):
+    if worker != ANY_IDLE_WORKER and any(map(has_two_leaders, loop.fault_scheduler.active_faults.values())):
         return loop.home_node_of(loop.workers[worker])
     return ANY_NODE
 

@@ -194,6 +194,7 @@ class Expectations(msgspec.Struct):
     promised_moves: list[str] = []  # the compound faults under which the adapter forbids an outage
     signatures: set[str] = msgspec.field(default_factory=set, name="expected_signatures")  # of earlier violations
     is_hurried: bool = False  # see `harness/driver/examination.py`
+    replays_operations: bool = False
     standstill_errors: tuple[str, ...] = ()  # of the known ones; see `harness/driver/standstills.py`
 
 

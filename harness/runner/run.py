@@ -247,6 +247,7 @@ def _create_run_log(
 ) -> RunLog:
     log = create_empty_run_log(scenario.plan, scenario.faults, scenario.periods)
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
+    log.expected.replays_operations = scenario.operations is not None
     log.expected.survives_power_cuts = adapter.capabilities.survives_power_cuts
     log.expected.promised_moves = [
         move.name for move in sick_leader_scenarios.MOVES if getattr(adapter.capabilities, move.promise)

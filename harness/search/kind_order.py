@@ -27,6 +27,7 @@ DENSE_MOVE_WEIGHTS = {
     "relapse": 2,
     "stalled-catch-up": 1,
 }
+LONE_RELAPSE_WEIGHT = 4  # where disks cannot be held
 DENSE_MOVE_PROBABILITY = 0.65
 FIRST_ROUND_DENSE_MOVE_PROBABILITY = 0.25
 
@@ -43,7 +44,11 @@ def has_untried_moves(moves: Iterable[str], attempts: Counter[str]) -> bool:
 def draw_dense_move(moves: Sequence[str], attempts: Counter[str], rng: Random) -> str | None:
     """Returns None if it is the turn of the least tried move."""
     probability = FIRST_ROUND_DENSE_MOVE_PROBABILITY if has_untried_moves(moves, attempts) else DENSE_MOVE_PROBABILITY
-    weights = [DENSE_MOVE_WEIGHTS.get(kind.rpartition(":")[2], 0) for kind in moves]
+    names = [kind.rpartition(":")[2] for kind in moves]
+    by_name = (
+        DENSE_MOVE_WEIGHTS if "stalled-catch-up" in names else DENSE_MOVE_WEIGHTS | {"relapse": LONE_RELAPSE_WEIGHT}
+    )
+    weights = [by_name.get(name, 0) for name in names]
     if rng.random() >= probability or not any(weights):
         return None
     return rng.choices(moves, weights)[0]

@@ -20,6 +20,7 @@ from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.util.units import SECOND
 
 READ_ONLY_PARAMETER = "read_only"
+TWO_LEADERS_PARAMETER = "two_leaders"  # see `harness/driver/failover_load.py`; scenarios of release 1.2 lack it
 SECONDS_PER_FAILOVER = 30.0
 FIRST_FAILOVER_SHARES = (0.02, 0.25)  # of that time, since the faults at the end of a schedule may never start
 ELECTION_SECONDS = 2.0
@@ -33,6 +34,10 @@ FAULT_CYCLE = (
 
 def is_read_only_failover(fault: Fault) -> bool:
     return bool(fault.parameters.get(READ_ONLY_PARAMETER))
+
+
+def has_two_leaders(fault: Fault) -> bool:
+    return bool(fault.parameters.get(TWO_LEADERS_PARAMETER))
 
 
 class ReadOnlyFailovers:
@@ -56,6 +61,7 @@ class ReadOnlyFailovers:
     def mark(self, fault: Fault, start_ns: int) -> Fault:
         if not FAULT_TYPES[fault.family].kills_nodes:
             fault = replace(fault, until=start_ns + round(ELECTION_SECONDS * self._plan.time_scale * SECOND))
+            fault = replace(fault, parameters={**fault.parameters, TWO_LEADERS_PARAMETER: True})
         return replace(fault, parameters={**fault.parameters, READ_ONLY_PARAMETER: True})
 
 

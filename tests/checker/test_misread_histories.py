@@ -58,6 +58,8 @@ CASES = {
         [*(op("append", [key, 1], sent={"if_match": 0}) for key in "ab"), op("read", ["a", None], ["a", [1]])],
         "valid",
     ),
+    "late values that a cas names": ([*late("write", 1, 2), op("cas", [1, 2], type="fail"), read(None)], ASKS),
+    "late value that a cas replaces": ([*late("write", 1), read(1), *echoed("cas", [1, 2]), read(2)], "valid"),
     "late elements": ([*late("add", 5, 6), read([5, 6])], "valid"),
     "nil that returns the old value": ([op("write", 1), op("write", None, 1), read(None)], "valid"),
     "nil that returns a revision": ([op("write", "a", 1), op("write", None, 2), read(None)], "valid"),

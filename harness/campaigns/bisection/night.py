@@ -62,11 +62,11 @@ class NightBisections:
         return seconds
 
     def run_all(self, report: CampaignReport, seconds: float, spare_seconds: float) -> None:
-        """Leaves `spare_seconds` of that time once a failure has its commit. Ctrl-C stops only the bisections."""
+        """Leaves `spare_seconds` of that time once it has found a failure's commit. Ctrl-C stops only this."""
         deadline = time.monotonic() + seconds
 
         def has_time_for(run_seconds: float) -> bool:
-            has_answer = any(each.bisection.signature and each.bisection.culprit for each in searches)
+            has_answer = any(each.bisection.signature and each.bisection.culprit for each in open_searches)
             return time.monotonic() + run_seconds + (spare_seconds if has_answer else 0) < deadline
 
         try:
@@ -78,6 +78,7 @@ class NightBisections:
                 for subject in subjects
                 if (history := self._finder.open_history(self._metadata.cells[subject.cell]))
             ]
+            open_searches = [each for each in searches if each.bisection.state == BisectionState.UNFINISHED]
             if searches:
                 with interrupt_after(max(0.0, seconds) + OVERTIME_SECONDS):
                     self._advance_searches(searches, has_time_for)

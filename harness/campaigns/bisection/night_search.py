@@ -95,7 +95,8 @@ class NightSearch:
             self._forget_replays()
             return
         if not self.bisection.is_unexplained:  # The run may be named after another of its violations.
-            scenario = replace(scenario, signature=self.bisection.signature.removeprefix(self._prefix))
+            signature = self.bisection.signature.removeprefix(self._prefix)
+            scenario = replace(scenario, signature=signature, signature_in_1_2=signature)
         path.parent.mkdir(exist_ok=True)
         write_atomically(path, encode_portable_scenario(scenario, path.parent).decode())
         self.bisection = replace(self.bisection, scenario=str(path.relative_to(self._folder)))

@@ -24,7 +24,8 @@ DEBUG_VALUE = re.compile(
 )
 # From here on, a message is about an error, or quotes source code.
 VERBATIM = re.compile(
-    r"(?i)(?<!internal )\b(err|errors?|fail\w*|assertion|due to|because)\b|\b(cannot|unable|could not)\b[^:{(]*: |Os \{"
+    r"(?i)(?<!internal )\b(err|errors?|fail\w*|assertion|returned|due to|because)\b"
+    r"|\b(cannot|can't|unable|could not)\b[^:{(]*: |Os \{"
 )
 
 
@@ -35,5 +36,5 @@ def mask_variants(crash: Crash) -> Crash:
         verbatim = VERBATIM.search(gist[0])
         end = verbatim.start() if verbatim else len(gist[0])
         pattern = DEBUG_VALUE if "panicked at " in crash.message else NAMED_VALUE
-        gist = (pattern.sub(lambda value: f"{value['before']}#" if value.start() < end else value[0], gist[0]),)
+        gist = (pattern.sub(lambda value: f"{value['before']}#" if value.end("before") < end else value[0], gist[0]),)
     return crash if gist == crash.gist else replace(crash, gist=gist, gist_in_1_2=crash.gist)

@@ -494,13 +494,15 @@ def test_node_that_hangs_after_a_late_exit_gets_the_overtime():
     assert judge(misbehave, (), exits=[("n2", 5)]) == "violation exit/FATAL harmless liveness/reads"
 
 
-def test_cas_that_mismatches_under_faults_has_been_answered():
+def test_replayed_cas_that_mismatches_under_faults_has_been_answered():
     """A replay sends the recorded comparisons, most of which mismatch once its run has taken another course."""
     log = record(Store(fail_share(0.3, kinds=("cas",), start=2, end=29)), (kill(2, 29),), seconds=30)
     log.faults.types, completions = ("kill",), log.operations.completions
     successes = [index for index, each in enumerate(completions) if each[2:] == ("cas", "ok") and each[0] > 3 * SECOND]
     for index in successes[6:]:
         completions[index] = (*completions[index][:3], "fail")
+    assert any(each.rule == "under-faults" for each in analyze_run(log).findings)
+    log.expected.replays_operations = True
     assert not [each for each in analyze_run(log).findings if "under faults" in each.subject + each.evidence]
 
 

@@ -106,7 +106,7 @@ def test_chaos_finds_a_leader_that_is_stale_until_its_first_commit(splitbrain, t
 @pytest.mark.parametrize("bug, status", [("no-quorum", 1), ("none", 0)])
 def test_a_failover_finds_an_old_leader_that_is_stale_until_its_first_update(splitbrain, tmp_path, bug, status):
     (tmp_path / "store.py").write_text(queued_reads_store.ADAPTER)
-    parameters = {"order": ("n1", "n2", "n3"), READ_ONLY_PARAMETER: True}
+    parameters = {"order": ("n1", "n2", "n3"), READ_ONLY_PARAMETER: True, "two_leaders": True}
     faults = [
         Fault(f"cut-{start}", "partition", "isolate-leader", ("leader",), parameters, start * SECOND, end * SECOND)
         for start, end in [(1, 6), (8, 13)]

@@ -291,6 +291,8 @@ def test_one_crash_has_one_name_and_one_entry(tmp_path, layout, code, variants, 
     "message",
     [
         "the loop stopped: %s",
+        "fsync gave Os { code: 5, kind: %s }",
+        "can't apply entry: %s",
         "failed to apply message: %s",
         "the step failed with %s",
         "assertion failed: role == %s",
