@@ -127,8 +127,11 @@ _DETAIL_WORDS = frozenset(
     ]
 )
 """Words that show that a field is not the operation's key, but only a detail of the request or the response."""
-_STATUS_FIELDS = frozenset({"ok", "success", "succeeded", "successful", "code"})
+_STATUS_FIELDS = frozenset(
+    {"ok", "success", "succeeded", "successful", "code", "swapped", "applied", "acquired", "committed"}
+)
 _ERROR_FIELDS = frozenset({"err", "error", "exception"})
+_AMOUNT_WORDS = frozenset({"by", "amount", "delta", "increment", "inc", "step", "n"})
 _READS = frozenset({"read", "get"})
 _WRITES = frozenset({"write", "put", "set", "append", "add"})
 _ENTRY_CLAUSES = {"key": "is the key", "value": "is the stored value", "ignored": "is set by the store"}
@@ -150,6 +153,30 @@ def reject_if_ignored_field_changes_verdict(
             _reject_possible_key_field(history, ignored.name, model, meter, verdict)
             _reject_possible_status_field(history, ignored.name, model, meter, verdict)
             _reject_possible_value_field(history, ignored.name, model, meter, verdict)
+            _reject_possible_amount_field(history, ignored.name, model, meter, verdict)
+
+
+def _reject_possible_amount_field(
+    history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict
+) -> None:
+    """An increment without a value adds one. Nearly any other number makes a valid history invalid, so names count."""
+    increments = model.defaults.keys() & set(history.functions())
+    if not increments or (verdict.verdict == VALID and _AMOUNT_WORDS.isdisjoint(_split_name_into_words(name))):
+        return
+    filled = (
+        msgspec.structs.replace(op, value=(op.fields or {}).get(name))
+        if op.f in increments and op.value is None
+        else op
+        for op in history
+    )
+    if _has_opposite_verdict(History(filled), model, meter, verdict):
+        raise HistoryError(
+            f"the history is {_opposite_verdict(verdict)} if {name!r} is the amount of {min(increments)}, and"
+            f" {verdict.verdict} if that is always one: choose with --field NAME=ROLE"
+        ).with_answers(
+            make_field_answer(f"if {name!r} is the amount", "value", name),
+            make_field_answer("if it is not", "ignored", name),
+        )
 
 
 def _reject_possible_value_field(

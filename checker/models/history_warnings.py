@@ -122,6 +122,12 @@ def _coverage_warnings(history: History, model: Model) -> list[str]:
         if any(op.type == INFO and op.f in updates for op in history):
             outcome = "was acknowledged"
         return [f"no {' or '.join(updates)} {outcome}, so the verdict says little about updates"]
+    if (
+        updates in (["write"], ["put"])
+        and not model.fields
+        and all(op.value is None for op in history if op.f in updates)
+    ):
+        return [f"no {updates[0]} has a value, so a store that lost them all would pass too"]
     if updates == ["txn"]:
         has_successful_write = any(op.type == OK and _may_write(op) for op in history)
         if not has_successful_write and any(map(_may_write, history)):

@@ -81,8 +81,8 @@ def _find_fork(tonight: Sequence[TargetSighting], all_nights: Sequence[TargetSig
             names = sorted(set(filter(None, frames)))
             if len(names) > 1:
                 listed = ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")
-                return f"{callee} was called by {listed}" if callee else f"they are in {listed}"
-            callee = names[0]
+                return f"{callee} has the callers {listed}" if callee else f"they are in {listed}"
+            callee = names[0].partition(" (")[0]
     return None
 
 

@@ -18,6 +18,7 @@ from splitbrain.harness.search.fault_conditions import list_fault_condition_name
 
 GROUP_ID = re.compile(r"[\da-f]{6}")
 SHORT_NAME = 5
+MAX_WRONG_LETTERS = 2
 
 
 def find_typos_in_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
@@ -82,9 +83,10 @@ def _find_near_misses(known: Sequence[KnownFailure], nights: Sequence[TargetObse
             meant += [store for store in sorted(stores) if not own.store and store + own.name in unmarked]
             for store in meant[:1]:
                 yield f"the mark of {entry.signature!r} names no tested store: did you mean {store + own.name!r}?"
-        elif own.error and not entry.example:  # `triage` does not misspell.
-            others = [name for name in unmarked if parse_signature(name).site == own.site and not entry.is_about(name)]
-            for match in get_close_matches(entry.signature, others, n=1, cutoff=0.9):
+        elif own.error:
+            others = [name for name in unmarked if not entry.is_about(name)]
+            cutoff = 1 - MAX_WRONG_LETTERS / len(entry.signature)
+            for match in get_close_matches(entry.signature, others, n=1, cutoff=cutoff):
                 yield f"the mark of {entry.signature!r} has matched no crash: did you mean {match!r}?"
 
 

@@ -60,6 +60,9 @@ CASES = {
     ),
     "late values that a cas names": ([*late("write", 1, 2), op("cas", [1, 2], type="fail"), read(None)], ASKS),
     "late value that a cas replaces": ([*late("write", 1), read(1), *echoed("cas", [1, 2]), read(2)], "valid"),
+    "refusal in a field": ([*echoed("write", 1), op("cas", [1, 3], [1, 3], swapped=False), read(3)], ASKS),
+    "amount in a field": ([op("incr", sent={"by": 5}), read(1)], ASKS),
+    "other number of an increment": ([op("incr", sent={"seq": 5}), read(1)], "valid"),
     "late elements": ([*late("add", 5, 6), read([5, 6])], "valid"),
     "nil that returns the old value": ([op("write", 1), op("write", None, 1), read(None)], "valid"),
     "nil that returns a revision": ([op("write", "a", 1), op("write", None, 2), read(None)], "valid"),
@@ -87,6 +90,10 @@ def test_verdict_or_question(check, operations, expected):
             check(operations)
     else:
         assert check(operations).verdict == expected
+
+
+def test_writes_without_any_value_get_a_warning(check):
+    assert "no write has a value" in check([op("write"), read(None)]).warnings[0]
 
 
 def test_user_can_say_that_nil_was_written(check):

@@ -183,7 +183,7 @@ def test_new_mark_and_scenario_do_not_cover_what_release_1_2_called_the_same(tmp
 @pytest.mark.parametrize(
     "crashes, fork",
     [
-        ([("apply", 4)], "hiccup was called by apply, load"),
+        ([("apply", 4)], "hiccup has the callers apply, load"),
         ([("load", 4), ("load", 9)], "they are in hiccup (kv.c:4), hiccup (kv.c:9)"),
         ([("load", 9)], None),
     ],
@@ -216,7 +216,10 @@ def test_night_and_triage_say_if_a_mark_covers_different_stacks(tmp_path, capsys
 )
 def test_mark_that_can_match_nothing_gets_one_warning(signature, hint):
     run = Observation("run", ConditionSet(), (Sighting(Failure("exit/the disk is full")),))
-    known, nights = [KnownFailure(signature)], [TargetObservations(Target("crashing", "crashing: "), [run])]
+    known, nights = (
+        [KnownFailure(signature, example="run")],
+        [TargetObservations(Target("crashing", "crashing: "), [run])],
+    )
     warnings = [*find_typos_in_signatures(known), *find_typos_by_runs(known, nights)]
     assert [hint in warning for warning in warnings] == ([True] if hint else [])
 
