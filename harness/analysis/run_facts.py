@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from bisect import bisect
+from collections import defaultdict
 from collections.abc import Sequence
 
 from splitbrain.harness.analysis.history_findings import correct_responding_nodes
@@ -49,19 +51,24 @@ def _find_halting_crashes(log: RunLog, logged_crashes: Sequence[Finding]) -> fro
     """A logged crash has *halted* its node if that served until then, and neither served nor restarted afterwards.
 
     A harmless panic before or after the start of an outage is thus not its cause, and its mark cannot hide the outage.
+    Nor is one after which any process has gone on serving.
     """
     silent = {node for _, node in log.final.unresponsive_nodes}
     if not (silent and logged_crashes):
         return frozenset()
-    served_ns = {event.get("node"): event["t"] for event in correct_responding_nodes(log) if event["type"] == "ok"}
-    restarted_ns = {node: at_ns for at_ns, node in sorted(NodeRoles(log).crashes)}
-    margin_ns = MARGIN_NS * max(1.0, log.time_scale)
-    first_ns: dict[tuple[str, str], int] = {}  # in each node's last process, which may have outlived that crash
+    served_ns: dict[str, list[int]] = defaultdict(lambda: [0])
+    for event in correct_responding_nodes(log):
+        if event["type"] == "ok":
+            served_ns[event.get("node") or ""].append(event["t"])
+    restarts, margin_ns = NodeRoles(log).crashes, MARGIN_NS * max(1.0, log.time_scale)
+    outlived, suspects = set(), []
     for crash in logged_crashes:
-        if crash.node in silent and (crash.at_ns or 0) + margin_ns > restarted_ns.get(crash.node, -NEVER_NS):
-            first_ns.setdefault((crash.node, compute_finding_signature(crash)), crash.at_ns or 0)
-    halted: dict[str, str] = {}
-    for (node, signature), at_ns in first_ns.items():
-        if -margin_ns < at_ns - max(served_ns.get(node, 0), restarted_ns.get(node, 0)) < HALT_MARGINS * margin_ns:
-            halted.setdefault(node, signature)
+        at_ns, signature, served = crash.at_ns or 0, compute_finding_signature(crash), served_ns[crash.node]
+        restarts_ns = [each for each, node in restarts if node == crash.node]
+        end_ns = min((each for each in restarts_ns if each > at_ns), default=NEVER_NS)
+        if bisect(served, at_ns + margin_ns) < bisect(served, end_ns):
+            outlived.add(signature)
+        elif crash.node in silent and -margin_ns < at_ns - max([served[-1], *restarts_ns]) < HALT_MARGINS * margin_ns:
+            suspects.append((crash.node, signature))
+    halted = {node: signature for node, signature in reversed(suspects) if signature not in outlived}
     return frozenset(halted.values() if silent == halted.keys() or has_lost_majority(log, halted) else ())

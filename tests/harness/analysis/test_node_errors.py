@@ -179,6 +179,15 @@ def test_panic_explains_only_the_outage_that_begins_with_it(run, last_served, si
     assert sorted(finding.check for finding in run.analyze_findings()) == checks
 
 
+def test_panic_that_another_node_has_outlived_explains_no_outage(run):
+    read = {"process": 0, "f": "read", "key": "r0", "workload": "register", "node": "n1", "t": 9 * SECOND}
+    run.log.history = [{**read, "value": None, "i": i, "type": phase} for i, phase in enumerate(("invoke", "ok"))]
+    run.log.final.unresponsive_nodes = [("register", "n2")]
+    for node in ("n1", "n2"):
+        run.write_output(node, 1, "thread 'metrics' panicked at src/a.rs:1:2:\nindex out of bounds: 3\n")
+    assert sorted(finding.check for finding in run.analyze_findings()) == ["liveness", "log"]
+
+
 @pytest.mark.parametrize("is_healed, outcome", [(True, "violation"), (False, "inconclusive")])
 def test_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
     run.log.final.unresponsive_nodes = [("register", "n2")]
