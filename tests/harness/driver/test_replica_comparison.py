@@ -137,7 +137,7 @@ def test_diverging_follower_and_dying_thread_are_found_in_a_real_store(tmp_path,
         assert compute_violation_signatures(result.findings) == ()
         assert "the replicas of n1, n2 and n3 agree" in (folder / "cluster.jsonl").read_text()
         return
-    assert compute_violation_signatures(result.findings) == ("replicas", "log/KeyError #/in store.<lambda>")
+    assert compute_violation_signatures(result.findings) == ("replicas", "log/KeyError #/at store.<lambda>")
     assert re.match(
         r"safety: replicas: the replicas differ in key '/\S+'; n3 has 0; n1 and n2 have \d+", result.reasons[0]
     )
