@@ -29,9 +29,7 @@ def collect_history_warnings(history: History, model: Model, *, is_invalid: bool
 
     Warnings about poor test coverage are left out if the history is invalid, because the test did find a violation.
     """
-    coverage_warnings = (
-        [] if is_invalid else _coverage_warnings(history, model) or _warn_of_few_successes(history, model)
-    )
+    coverage_warnings = [] if is_invalid else _coverage_warnings(history, model)
     return [*coverage_warnings, *_key_type_warnings(history), *model.remarks(history)]
 
 
@@ -100,15 +98,12 @@ def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
 
 
 def _coverage_warnings(history: History, model: Model) -> list[str]:
-    """Warns if none of the operations, none of the reads, or none of the updates succeeded.
+    """Warns if none or only a few of the operations, the reads or the updates succeeded.
 
     A "valid" verdict on such a history says little about the store.
     """
-    if isinstance(history.operations, ColumnarOperations):
-        columns = history.columns
-        succeeded = {columns.names[f] for f in list_distinct_codes(columns.f[columns.type == OK_CODE])}
-    else:
-        succeeded = {op.f for op in history if op.type == OK}
+    totals, successes = _count_by_function(history)
+    succeeded = {f for f, count in successes.items() if count}
     functions = history.functions()
     reads = _READS.intersection(functions)
     lacks_reads = not succeeded or (bool(reads) and reads.isdisjoint(succeeded))
@@ -132,11 +127,11 @@ def _coverage_warnings(history: History, model: Model) -> list[str]:
         has_successful_write = any(op.type == OK and _may_write(op) for op in history)
         if not has_successful_write and any(map(_may_write, history)):
             return ["no transaction that writes succeeded, so the verdict says little about updates"]
-    return []
+    return _warn_of_few_successes(history, model, totals, successes)
 
 
-def _warn_of_few_successes(history: History, model: Model) -> list[str]:
-    """A refusal that says something about the state, such as that of a cas, is as good as a success."""
+def _count_by_function(history: History) -> tuple[Counter[str], Counter[str]]:
+    """Counts all operations, and those that succeeded."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         totals, successes = (
@@ -145,6 +140,11 @@ def _warn_of_few_successes(history: History, model: Model) -> list[str]:
         )
     else:
         totals, successes = Counter(op.f for op in history), Counter(op.f for op in history if op.type == OK)
+    return totals, successes
+
+
+def _warn_of_few_successes(history: History, model: Model, totals: Counter[str], successes: Counter[str]) -> list[str]:
+    """A refusal that says something about the state, such as that of a cas, is as good as a success."""
     for noun, functions in {"operations": set(totals), "updates": set(totals) - _OBSERVATIONS, "reads": _READS}.items():
         total, succeeded = (sum(counts[f] for f in functions) for counts in (totals, successes))
         if total < _MIN_OPERATIONS or succeeded > _FEW_SHARE * total:

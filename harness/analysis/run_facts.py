@@ -20,13 +20,14 @@ HALT_MARGINS = 5  # A fault may keep a node from serving just before its crash.
 
 
 def collect_run_facts(log: RunLog, findings: Sequence[Finding], logged_crashes: Sequence[Finding] = ()) -> RunFacts:
+    restarts = NodeRoles(log).crashes
     return RunFacts(
         client_nodes=frozenset(log.plan.topology.client_nodes),
-        crashes=NodeRoles(log).crashes,
+        crashes=restarts,
         elections_ns=[at_ns for at_ns, _, _ in log.nodes.elections if at_ns > 0],
         responders=_find_responders(log, {index for finding in findings for index in finding.proof}),
         missing_majority=_find_missing_majority(log, findings),
-        halting_crashes=_find_halting_crashes(log, logged_crashes),
+        halting_crashes=_find_halting_crashes(log, logged_crashes, restarts),
         final_reads_ns=next((event["t"] for event in log.history if event.get("final")), NEVER_NS),
         margin_ns=round(MARGIN_NS * log.time_scale),
     )
@@ -47,7 +48,9 @@ def _find_missing_majority(log: RunLog, findings: Sequence[Finding]) -> frozense
     return frozenset(down if has_lost_majority(log, down) else ())
 
 
-def _find_halting_crashes(log: RunLog, logged_crashes: Sequence[Finding]) -> frozenset[str]:
+def _find_halting_crashes(
+    log: RunLog, logged_crashes: Sequence[Finding], restarts: Sequence[tuple[int, str]]
+) -> frozenset[str]:
     """A logged crash has *halted* its node if that served until then, and neither served nor restarted afterwards.
 
     A harmless panic before or after the start of an outage is thus not its cause, and its mark cannot hide the outage.
@@ -60,7 +63,7 @@ def _find_halting_crashes(log: RunLog, logged_crashes: Sequence[Finding]) -> fro
     for event in correct_responding_nodes(log):
         if event["type"] == "ok":
             served_ns[event.get("node") or ""].append(event["t"])
-    restarts, margin_ns = NodeRoles(log).crashes, MARGIN_NS * max(1.0, log.time_scale)
+    margin_ns = MARGIN_NS * max(1.0, log.time_scale)
     outlived, suspects = set(), []
     for crash in logged_crashes:
         at_ns, signature, served = crash.at_ns or 0, compute_finding_signature(crash), served_ns[crash.node]

@@ -42,24 +42,17 @@ def add_covered_crashes(
 def _warn_of_several(entry: KnownFailure, seen: Sequence[TargetSighting]) -> str | None:
     names = list(dict.fromkeys(f'"{parse_signature(each.failure.signature).error or "no message"}"' for each in seen))
     if entry.knows_sites:  # Offsets tell crashes apart only within one build.
-        renamed = (
-            each.failure
-            for each in seen
-            if each.failure.signature_in_1_2 and entry.effective_format is MarkFormat.CRASH_SITES
-        )
-        split = {
-            f'"{drop_offsets(parse_signature(each.signature).error)}"'
-            for each in renamed
-            if has_message(entry.signature)
-        }
+        split: set[str] = set()  # today's names of what release 1.2 called one crash
+        if entry.effective_format is MarkFormat.CRASH_SITES and has_message(entry.signature):
+            renamed = (each.failure.signature for each in seen if each.failure.signature_in_1_2)
+            split = {f'"{drop_offsets(parse_signature(signature).error)}"' for signature in renamed}
         builds = (build for each in seen for build in BUILD.findall(each.failure.signature))
         by_build = ([name for name in names if build in name] for build in dict.fromkeys(builds))
         names = max([sorted(split), *by_build], key=len)
     if len(names) < 2:
         return None
-    examples = ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")
     return (
-        f'the mark "{entry.signature}" has covered {len(names)} different crashes ({examples});'
+        f'the mark "{entry.signature}" has covered {len(names)} different crashes ({_join_first(names)});'
         " remove its entry, and mark each of them"
     )
 
@@ -80,7 +73,7 @@ def _find_fork(tonight: Sequence[TargetSighting], all_nights: Sequence[TargetSig
         for frames in zip_longest(*same):  # A stack may have been cut short.
             names = sorted(set(filter(None, frames)))
             if len(names) > 1:
-                listed = ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")
+                listed = _join_first(names)
                 return f"{callee} has the callers {listed}" if callee else f"they are in {listed}"
             callee = names[0].partition(" (")[0]
     return None
@@ -90,3 +83,7 @@ def _drop_line(frame: str, *, is_site: bool) -> str:
     """A column, which Rust prints, outlasts most rebuilds. It tells apart two methods of one name in one file."""
     column = re.search(r":\d+:(\d+)\)$", frame) if is_site else None
     return frame.partition(" (")[0] + (f" (column {column[1]})" if column else "")
+
+
+def _join_first(names: Sequence[str]) -> str:
+    return ", ".join(names[:MAX_NAMED_CRASHES]) + (", ..." if len(names) > MAX_NAMED_CRASHES else "")

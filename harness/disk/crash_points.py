@@ -91,10 +91,12 @@ class CrashPointNamer:
                 return None
             exists = os.path.lexists(self._data_folder / relative_path)
             kind: str | None = signature.kind
-            if kind == "open" and read_open_flags(listener, call) & os.O_TMPFILE == os.O_TMPFILE:
-                kind, exists, relative_path = "create", False, relative_path / "(unnamed)"
-            elif kind == "open":
-                kind = _call_kind_of_open(listener, call, exists=exists)
+            if kind == "open":
+                flags = read_open_flags(listener, call)
+                if flags & os.O_TMPFILE == os.O_TMPFILE:
+                    kind, exists, relative_path = "create", False, relative_path / "(unnamed)"
+                else:
+                    kind = _call_kind_of_open(flags, exists=exists)
         except (OSError, OverflowError):
             # A dead process or an invalid call changes no file. `MemoryAccess` has recorded a refusal.
             return None
@@ -162,9 +164,8 @@ def _read_absolute_path(
     return PurePosixPath(os.path.normpath(path))
 
 
-def _call_kind_of_open(listener: SeccompListener, call: SystemCall, *, exists: bool) -> str | None:
+def _call_kind_of_open(flags: int, *, exists: bool) -> str | None:
     """Returns "create" if the open() call creates its file, "truncate" if it empties the file, and otherwise None."""
-    flags = read_open_flags(listener, call)
     if exists and flags & os.O_TRUNC:
         return "truncate"
     if not exists and flags & os.O_CREAT:
