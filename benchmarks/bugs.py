@@ -22,7 +22,8 @@ import msgspec
 from benchmarks.figures import describe_revision
 from splitbrain.harness.campaigns.bug_detection_stats import MEASUREMENTS_FILE, Detection, read_bug_detection_stats
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.sim.run import simulate

@@ -38,7 +38,8 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     compare_builds,
     validate_builds_and_make_run_plan,
 )
-from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import COMPARISON_SIDES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.progress import SilentProgress

@@ -31,7 +31,7 @@ from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import Plan, SearchChoices, make_plan
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.evidence import learn_failures
 from splitbrain.harness.diagnosis.observation import Observation
@@ -101,7 +101,9 @@ class Project:
                 for number in range(start, start + width):
                     drawn = tuple(f"{name}={rng.choice(values)}" for name, values in VARIED.items())
                     plan = replace(PLAN, seed=first_seed + number, varied_options=drawn)
-                    plans.append(avoidance.steer_plan(plan, self.history, marks, VARIED, opens_night=not number))
+                    steering = avoidance.choose_steering(plan, self.history, marks, VARIED, opens_night=not number)
+                    plan = replace(plan, varied_options=avoidance.apply_steered_settings(drawn, steering))
+                    plans.append(make_plan(plan, choices=SearchChoices(steering)))
             yield from (plans * repeats)[: self.cell.count - start]
 
 

@@ -30,8 +30,8 @@ from splitbrain.harness.config.node_counts import (
     parse_node_counts,
     validate_node_counts_against_roles,
 )
-from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
+from splitbrain.harness.config.spec import RunSpec, copy_spec_with_workloads
 from splitbrain.harness.driver.first_leader import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -477,8 +477,8 @@ def _load_workload(name_or_file: str) -> str:
     """
     file, separator, name = name_or_file.partition(".py:")
     if separator:
-        return require_known_name("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)
-    names = copy_plan_with_workloads(Plan(), [name_or_file]).workloads
+        return require_known_name("workload", name, copy_spec_with_workloads(RunSpec(), [f"{file}.py"]).workloads)
+    names = copy_spec_with_workloads(RunSpec(), [name_or_file]).workloads
     if len(names) > 1:
         example = f"{Path(name_or_file).name}:{names[0]}"
         raise UsageError(f"{name_or_file} has the workloads {join_with_and(names)}: choose one, as in {example}")

@@ -14,7 +14,7 @@ from splitbrain.harness.analysis.outages import describe_outages
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES

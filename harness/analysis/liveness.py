@@ -56,7 +56,7 @@ from splitbrain.harness.analysis.slumps import (
     is_slowness,
 )
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
+from splitbrain.harness.config.spec import EXTERNAL_CLUSTER
 from splitbrain.harness.diagnosis.error_signature import compute_error_signatures
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

@@ -9,7 +9,8 @@ import msgspec
 
 from splitbrain.harness.analysis.pass_criteria import MIN_SUCCESSES_PER_KIND
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.process.kill import KILL

@@ -20,17 +20,16 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration_seconds, read_campaign
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import (
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_resolution import resolve_spec
+from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
+from splitbrain.harness.config.spec import (
     CHAOS,
     FIELDS_DRAWN_BY_CHAOS,
-    Plan,
-    copy_plan_with_workloads,
+    copy_spec_with_workloads,
     parse_seed_range,
     record_settings_given_by_user,
 )
-from splitbrain.harness.config.plan_resolution import resolve_plan
-from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import rebase_file_paths
 from splitbrain.harness.faults.catalog import expand_short_fault_name
@@ -120,9 +119,7 @@ def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[C
     try:
         # The settings of a scenario file are not validated. `splitbrain shrink` may have cut the scenario to less than
         # the minimum duration of a run, which validation would reject.
-        cells = [
-            cell if cell.scenario else replace(cell, plan=validate_plan(resolve_plan(cell.plan))) for cell in cells
-        ]
+        cells = [cell if cell.scenario else replace(cell, plan=resolve_spec(cell.plan)) for cell in cells]
     except UsageError as error:
         raise UsageError(f"the campaign {campaign.name}: {error}") from error
     if not sum(cell.count for cell in cells):
@@ -234,7 +231,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             out="",
             **numeric_fields,
         )
-        plan = copy_plan_with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
+        plan = copy_spec_with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
         yield record_settings_given_by_user(plan, explicit_fields)
 
 

@@ -15,7 +15,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry,
 from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
 from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths

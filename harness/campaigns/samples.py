@@ -14,7 +14,8 @@ from splitbrain.harness.campaigns.matrix import format_campaign_configuration_la
 from splitbrain.harness.campaigns.rates import JudgedRun, Sample
 from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.campaigns.tallies import CampaignResults
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.search.chaos_planner import PLANNER_VERSION
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 

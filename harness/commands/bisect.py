@@ -43,12 +43,8 @@ from splitbrain.harness.commands.terminal_output import (
     split_comma_option,
 )
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import (
-    Plan,
-    copy_plan_with_workloads,
-    parse_cluster_type,
-    record_settings_given_by_user,
-)
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import copy_spec_with_workloads, parse_cluster_type, record_settings_given_by_user
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_validation import require_builtin_store
 from splitbrain.harness.faults.catalog import expand_short_fault_name
@@ -165,7 +161,7 @@ def find_first_bad_commit(
             out=str(Path(out).absolute()),
             skip_adapter_check=skip_adapter_check,
         )
-        plan = copy_plan_with_workloads(plan, split_comma_option(workload))
+        plan = copy_spec_with_workloads(plan, split_comma_option(workload))
         plan = record_settings_given_by_user(plan, find_settings_given_by_user(context))
         result = _bisect_slowdown(good, bad, replace(make_comparison_plan(plan), seconds=seconds), limits, error)
     if json:

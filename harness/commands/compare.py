@@ -49,10 +49,10 @@ from splitbrain.harness.commands.terminal_output import (
     split_comma_option,
 )
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import (
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import (
     ADAPTER_CHECK_SKIPPED_WARNING,
-    Plan,
-    copy_plan_with_workloads,
+    copy_spec_with_workloads,
     parse_seed_range,
     record_settings_given_by_user,
 )
@@ -160,7 +160,7 @@ def compare_store_builds(
         skip_adapter_check=skip_adapter_check,
     )
     plan = record_settings_given_by_user(
-        copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+        copy_spec_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
         # The user gave no --rate. Some comparisons measure the throughput of both builds before the faults start. For

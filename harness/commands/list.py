@@ -21,8 +21,9 @@ from splitbrain.harness.campaigns.bug_detection_stats import (
 )
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.config.plan import make_plan
+from splitbrain.harness.config.spec import CHAOS, RunSpec
+from splitbrain.harness.config.store_defaults import fit_to_store
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, list_all_fault_variants
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
@@ -161,10 +162,10 @@ def _list_requests(workloads: Iterable[str] = WORKLOADS) -> list[ListEntry]:
 
 def _list_adapter_requests(system: str) -> list[ListEntry]:
     """Lists the kinds of request of a store's default workloads, and those of its adapter."""
-    plan = Plan(system=system, faults=())
-    settings = {"cluster": plan.cluster, "seed": plan.seed, "node_count": plan.nodes}
-    adapter = find_and_set_up_adapter(system, plan.build, settings, make_progress_reporter().print_message)
-    plan = fit_plan_to_adapter(plan, adapter.capabilities)
+    spec = RunSpec(system=system, faults=())
+    settings = {"cluster": spec.cluster, "seed": spec.seed, "node_count": spec.nodes}
+    adapter = find_and_set_up_adapter(system, spec.build, settings, make_progress_reporter().print_message)
+    plan = make_plan(spec, fit_to_store(spec, adapter.capabilities))
     entries = _list_requests(plan.workloads)
     entries += [{"name": kind, "says": text} for kind, text in adapter.capabilities.request_kinds.items()]
     reasons = plan.disabled_requests

@@ -22,6 +22,7 @@ from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.recovery import recover_killed_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.seed_series import SeedSeries
+from splitbrain.harness.config.plan import make_plan
 from splitbrain.harness.diagnosis.findings import format_outcome_counts
 from splitbrain.harness.failures.experiment import EXPECTED_ERRORS, MAX_EXPERIMENT_SECONDS
 from splitbrain.harness.outcome import Outcome
@@ -102,7 +103,7 @@ class ParallelSeries:
     def _start_runs(self) -> None:
         while len(self._active) < self._max_jobs and self._can_start_run():
             seed, self._waiting_seeds = self._waiting_seeds[0], self._waiting_seeds[1:]
-            self._submit(Job(0, seed, self._series.plan_run(seed), (seed,)))
+            self._submit(Job(0, seed, make_plan(self._series.make_spec(seed)), (seed,)))
 
     def _submit(self, job: Job, experiment_seconds: float | None = None) -> None:
         try:

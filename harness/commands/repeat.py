@@ -30,7 +30,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_json,
     print_plain,
 )
-from splitbrain.harness.config.plan import parse_seed_range
+from splitbrain.harness.config.spec import parse_seed_range
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig

@@ -19,7 +19,7 @@ from splitbrain.harness.commands.run_options import SetOption, SkipAdapterCheckO
 from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
-from splitbrain.harness.config.plan import parse_cluster_type
+from splitbrain.harness.config.spec import parse_cluster_type
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.recurrence import Attempt, Recurrence, replay_until_failure_recurs

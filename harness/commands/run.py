@@ -78,17 +78,17 @@ from splitbrain.harness.commands.terminal_output import (
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.load_variation import NONE
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import (
+from splitbrain.harness.config.plan import Plan, make_plan
+from splitbrain.harness.config.plan_resolution import resolve_spec
+from splitbrain.harness.config.spec import (
     EXTERNAL_CLUSTER,
     EXTERNAL_CLUSTER_OPTION,
     MAX_SEEDS,
-    Plan,
-    copy_plan_with_workloads,
+    RunSpec,
+    copy_spec_with_workloads,
     parse_seed_range,
     record_settings_given_by_user,
 )
-from splitbrain.harness.config.plan_resolution import resolve_plan
-from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
@@ -172,15 +172,20 @@ def run_store_test(
         _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
     _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule, jobs)
     budget_seconds = parse_budget_seconds(budget)
-    plan = Plan(
+    node_counts, addresses = parse_node_counts(nodes), split_comma_option(at)
+    spec = RunSpec(
         system=system,
         cluster=cluster,
-        at=split_comma_option(at),
+        nodes=len(addresses) or node_counts.total_or(DEFAULT_PLAN.nodes),
+        role_counts=node_counts.by_role,
+        at=addresses,
         i_own=split_comma_option(i_own),
         faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
         seconds=seconds,
         rate=rate,
         concurrency=concurrency,
+        skip_requests=split_comma_option(skip_requests),
+        vary_load=(split_comma_option(vary_load) or (NONE,)) if vary_load else (),
         seed=secrets.randbelow(2**31) if seed is None else seed,
         build=build,
         options=tuple(options),
@@ -193,31 +198,24 @@ def run_store_test(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    plan = _complete_plan(plan, context, nodes, workload, schedule, skip_requests, vary_load)
+    spec = _load_user_files(spec, context, workload, schedule)
     if seeds is None and budget is None:
-        _run_once_and_exit(plan, json=json, with_properties=promises)
-    seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
-    if plan.cluster == "sim":
-        _search_seeds_and_exit(plan, seed_range, budget_seconds, json=json, list_probes=situations)
+        _run_once_and_exit(spec, json=json, with_properties=promises)
+    seed_range = range(spec.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
+    if spec.cluster == "sim":
+        _search_seeds_and_exit(make_plan(spec), seed_range, budget_seconds, json=json, list_probes=situations)
     runs = RunSeries(budget_seconds or math.inf, keep_interrupted=True, start_seconds=context.obj)
-    _run_series_and_exit(SeedSeries(runs, plan, seed_range, jobs, keep_going, not skip_experiments), json=json)
+    _run_series_and_exit(SeedSeries(runs, spec, seed_range, jobs, keep_going, not skip_experiments), json=json)
 
 
-def _complete_plan(
-    plan: Plan, context: typer.Context, nodes: str, workload: str, schedule: str, skip_requests: str, vary_load: str
-) -> Plan:
-    """Adds the nodes, and the load and the schedule, which may come from the user's files. Validates the plan."""
-    node_counts = parse_node_counts(nodes)
-    plan = replace(plan, nodes=len(plan.at) or node_counts.total_or(plan.nodes), role_counts=node_counts.by_role)
-    plan = replace(plan, skip_requests=split_comma_option(skip_requests))
-    if vary_load:
-        plan = replace(plan, vary_load=split_comma_option(vary_load) or (NONE,))
-    plan = record_settings_given_by_user(
-        copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+def _load_user_files(spec: RunSpec, context: typer.Context, workload: str, schedule: str) -> RunSpec:
+    """Adds the workloads and the schedule, which may come from the user's files. Validates the spec."""
+    spec = record_settings_given_by_user(
+        copy_spec_with_workloads(spec, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if schedule:
-        plan = load_fault_schedule_into_plan(plan, schedule, list_options_given_on_command_line(context))
-    return validate_plan(resolve_plan(plan))
+        spec = load_fault_schedule_into_plan(make_plan(spec), schedule, list_options_given_on_command_line(context))
+    return resolve_spec(spec)
 
 
 def _reject_conflicting_options(given: Collection[str], cluster: str, schedule: str, jobs: int) -> None:
@@ -242,8 +240,8 @@ def _require_independent_runs(cluster: str, *, is_series: bool) -> None:
         raise UsageError("--jobs needs more than one run: add --budget or --seeds")
 
 
-def _run_once_and_exit(plan: Plan, *, json: bool, with_properties: bool) -> NoReturn:
-    record = run_plan(plan, make_progress_reporter(), sys.argv[1:])
+def _run_once_and_exit(spec: RunSpec, *, json: bool, with_properties: bool) -> NoReturn:
+    record = run_plan(spec, make_progress_reporter(), sys.argv[1:])
     if json:
         print_json(record)
     else:

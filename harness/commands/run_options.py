@@ -7,7 +7,8 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import FIELDS_DRAWN_BY_CHAOS, MIN_RUN_SECONDS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import FIELDS_DRAWN_BY_CHAOS, MIN_RUN_SECONDS
 
 DEFAULT_PLAN = Plan()
 DEFAULT_WORKLOADS = ",".join(DEFAULT_PLAN.workloads)

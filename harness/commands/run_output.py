@@ -17,7 +17,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     print_verdict,
 )
-from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
+from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.diagnosis.excused_crashes import summarize_excused_crashes
 from splitbrain.harness.diagnosis.findings import (
     EXIT_STATUS,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
 from splitbrain.harness.commands.idle_cores import advise_on_idle_cores, read_cpu_ticks
 from splitbrain.harness.commands.run_groups import is_mainly_about, summarize_groups
-from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, Plan
+from splitbrain.harness.config.spec import EXTERNAL_CLUSTER, RunSpec
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import read_experiment
@@ -40,7 +40,7 @@ class SeedSeries:
     """Makes the same decisions for any number of jobs. The runs of experiments are not among the results."""
 
     runs: RunSeries
-    plan: Plan
+    spec: RunSpec
     seeds: range
     jobs: int = 1
     keep_going: bool = False
@@ -62,16 +62,16 @@ class SeedSeries:
             return False  # The store probably cannot start, so more runs would not help.
         return self.runs.has_time_for(0)
 
-    def plan_run(self, seed: int) -> Plan:
-        return replace(self.plan, seed=seed, seconds=_choose_run_seconds(self.runs, self.plan, self._overhead_seconds))
+    def make_spec(self, seed: int) -> RunSpec:
+        return replace(self.spec, seed=seed, seconds=_choose_run_seconds(self.runs, self.spec, self._overhead_seconds))
 
-    def perform_run(self, plan: Plan, progress: ProgressReporter) -> RunResult:
+    def perform_run(self, spec: RunSpec, progress: ProgressReporter) -> RunResult:
         # To save time, most passing runs of a budget get no HTML report. The last run needs one, because its report
         # shows which faults all the runs together have tried.
-        expected_seconds = RUN_DURATION_MARGIN * (plan.seconds + self._overhead_seconds)
-        may_be_last = plan.seed in self.seeds[-self.jobs :] or not self.runs.has_time_for(expected_seconds)
+        expected_seconds = RUN_DURATION_MARGIN * (spec.seconds + self._overhead_seconds)
+        may_be_last = spec.seed in self.seeds[-self.jobs :] or not self.runs.has_time_for(expected_seconds)
         report: ReportPolicy = True if may_be_last or not self.has_budget else "unless-pass"
-        return run_plan(plan, progress, sys.argv[1:], report=report, earlier_results=self.runs.results)
+        return run_plan(spec, progress, sys.argv[1:], report=report, earlier_results=self.runs.results)
 
     def add_result(self, result: RunResult, overhead_seconds: float) -> None:
         self.runs.results.append(result)
@@ -81,7 +81,7 @@ class SeedSeries:
 
     def plan_experiment(self) -> float | None:
         """Returns the seconds for an experiment on the latest run, or None if it gets none."""
-        if not (self.with_experiments and can_experiment_with(self.plan) and _needs_experiment(self.runs.results)):
+        if not (self.with_experiments and can_experiment_with(self.spec) and _needs_experiment(self.runs.results)):
             return None
         total_seconds = self.runs.budget_seconds
         if not self.has_budget:
@@ -90,7 +90,7 @@ class SeedSeries:
         if not self.keep_going or self.runs.results[-1].seed == self.seeds[-1]:
             return remaining_seconds
         allowed_seconds = EXPERIMENT_BUDGET_SHARE * total_seconds
-        if self.plan.varies_settings:
+        if self.spec.varies_settings:
             allowed_seconds = max(
                 EXPERIMENT_SHARE_OF_CHAOS * min(total_seconds, LONG_CHAOS_SECONDS),
                 EXPERIMENT_SHARE_OF_LONG_CHAOS * total_seconds,
@@ -101,13 +101,13 @@ class SeedSeries:
 
     def find_cause(self, result: RunResult, budget_seconds: float, progress: ProgressReporter) -> None:
         observations = [each.observation for each in self.runs.results if each.observation]
-        run_experiment(Path(result.run), Path(self.plan.out), budget_seconds, progress, observations)
+        run_experiment(Path(result.run), Path(self.spec.out), budget_seconds, progress, observations)
         if experiment := read_experiment(Path(result.run)):
             progress.print_message("\n".join(experiment.lines))
 
     def estimate_seconds_of_all_seeds(self) -> float:
         """Returns the time that one job would need."""
-        return (self.seeds.stop - self.seeds.start) * (self.plan.seconds + max(0, self._overhead_seconds))
+        return (self.seeds.stop - self.seeds.start) * (self.spec.seconds + max(0, self._overhead_seconds))
 
     @property
     def _overhead_seconds(self) -> float:
@@ -118,9 +118,9 @@ def run_seeds_sequentially(series: SeedSeries) -> None:
     """Makes the runs and experiments in this process. The first run always starts."""
     runs, ticks = series.runs, read_cpu_ticks()
     for seed in series.seeds:
-        plan, start_seconds = series.plan_run(seed), runs.elapsed_seconds
-        result = series.perform_run(plan, make_progress_reporter())
-        series.add_result(result, runs.elapsed_seconds - start_seconds - plan.seconds)
+        spec, start_seconds = series.make_spec(seed), runs.elapsed_seconds
+        result = series.perform_run(spec, make_progress_reporter())
+        series.add_result(result, runs.elapsed_seconds - start_seconds - spec.seconds)
         progress = make_progress_reporter()
         if (budget_seconds := series.plan_experiment()) is not None:
             start_seconds = runs.elapsed_seconds
@@ -131,7 +131,7 @@ def run_seeds_sequentially(series: SeedSeries) -> None:
         if series.has_budget:
             spent = f"{runs.elapsed_seconds:.0f} of {runs.budget_seconds:g} s are spent"
             progress.print_message(f"run {len(runs.results)}: {result.outcome}; {spent}")
-        may_advise = len(runs.results) == 1 and plan.cluster != EXTERNAL_CLUSTER
+        may_advise = len(runs.results) == 1 and spec.cluster != EXTERNAL_CLUSTER
         if may_advise and (advice := advise_on_idle_cores(ticks, read_cpu_ticks(), measure_cpu_quota())):
             progress.print_message(advice)
 
@@ -145,12 +145,12 @@ def _needs_experiment(results: Sequence[RunResult]) -> bool:
     return any(group.run == latest.run and is_mainly_about(latest, group.signature) for group in groups)
 
 
-def _choose_run_seconds(series: RunSeries, plan: Plan, overhead_seconds: float) -> float:
+def _choose_run_seconds(series: RunSeries, spec: RunSpec, overhead_seconds: float) -> float:
     """An external store would get more data than its first run has announced."""
-    is_fixed = "seconds" in plan.explicit_fields or not plan.varies_settings or plan.cluster == EXTERNAL_CLUSTER
+    is_fixed = "seconds" in spec.explicit_fields or not spec.varies_settings or spec.cluster == EXTERNAL_CLUSTER
     if is_fixed or math.isinf(series.budget_seconds):
-        return plan.seconds
+        return spec.seconds
     remaining_seconds = series.budget_seconds - series.elapsed_seconds
     min_runs = MIN_RUNS_AFTER_VIOLATION if series.has_violation else MIN_RUNS_PER_BUDGET
     limit_seconds = min(MAX_RUN_SECONDS, series.budget_seconds / min_runs, remaining_seconds)
-    return max(plan.seconds, round(min(LOAD_PER_OVERHEAD * overhead_seconds, limit_seconds), 0))
+    return max(spec.seconds, round(min(LOAD_PER_OVERHEAD * overhead_seconds, limit_seconds), 0))

@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_adapter
-from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import copy_spec_with_workloads
 from splitbrain.harness.config.user_workloads import (
     UserWorkloadError,
     is_workload_defined_in_adapter,
@@ -30,7 +31,7 @@ def set_plan_workloads_from_adapter(plan: Plan, entries: Iterable[str]) -> Plan:
     Raises `UsageError` if a workload file cannot be loaded.
     """
     if plan.system.partition(":")[0] in SHIPPED_ADAPTERS:
-        return copy_plan_with_workloads(plan, list(entries))
+        return copy_spec_with_workloads(plan, list(entries))
     adapter_file = Path(find_adapter(plan.system).file)
     names = [str(adapter_file.parent / entry) if entry.endswith(".py") else entry for entry in entries]
     if any(_may_come_from_adapter(name) for name in names):
@@ -38,7 +39,7 @@ def set_plan_workloads_from_adapter(plan: Plan, entries: Iterable[str]) -> Plan:
             register_adapter_workloads(adapter_file)
         except UserWorkloadError as error:
             raise UsageError(str(error)) from error
-    return copy_plan_with_workloads(plan, names)
+    return copy_spec_with_workloads(plan, names)
 
 
 def _may_come_from_adapter(name: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
-from splitbrain.harness.config.plan import CHAOS, FAULT_NAMES_BY_KIND
+from splitbrain.harness.config.spec import CHAOS, FAULT_NAMES_BY_KIND
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     REPLACEABLE_TYPES,

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.config.custom_fault_names import is_shipped_adapter
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
     SIDE_SEPARATOR,
@@ -14,10 +17,10 @@ from splitbrain.harness.faults.scheduling.aims import (
 from splitbrain.workloads.catalog import BUILT_IN_WORKLOADS, WORKLOADS
 
 
-def may_hide_retries(plan: Plan, capabilities: AdapterCapabilities) -> bool:
+def may_hide_retries(plan: Plan, workloads: Iterable[str], capabilities: AdapterCapabilities) -> bool:
     if is_shipped_adapter(plan.system) or capabilities.client_is_tested or REQUEST.name in plan.custom_faults:
         return False
-    if _has_user_defined_updates(plan):
+    if _has_user_defined_updates(workloads):
         return True
     if capabilities.protocol:
         return False
@@ -25,10 +28,10 @@ def may_hide_retries(plan: Plan, capabilities: AdapterCapabilities) -> bool:
     return plan.skip_adapter_check or len(plan.topology.client_nodes) < 2
 
 
-def _has_user_defined_updates(plan: Plan) -> bool:
+def _has_user_defined_updates(workloads: Iterable[str]) -> bool:
     """The adapter check cannot tell how often the store has applied such an update."""
     known_methods = {workload.asked(f) for workload in BUILT_IN_WORKLOADS for f in workload.kinds}
-    for name in plan.workloads:
+    for name in workloads:
         workload = WORKLOADS[name]
         methods = {workload.asked(f) for f in workload.kinds if f not in workload.reads}
         if workload.invariants is not None or not methods <= known_methods:

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from random import Random
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND
+from splitbrain.harness.config.spec import FAULT_NAMES_BY_KIND
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, expand_short_fault_name, list_all_fault_variants
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.faults.scheduling.aims import expand_fault_name_per_target

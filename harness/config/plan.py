@@ -1,195 +1,114 @@
-"""Defines the plan, which holds all settings of one run and is saved with it, and the defaults of those settings."""
+"""Defines the plan of a run, and the three parts that it is made from, in this order:
+
+    RunSpec          what the user asked for    --faults chaos
+    StoreFit         what the store allows      no power cuts, since it does not promise to survive them
+    SearchChoices    what the search chose      no kills in this run, since they keep leading to a known failure
+
+Each part is made from the earlier ones, and none is changed afterwards. `make_plan` lays them over one another. The
+result is flat, because that is the format of run.json and of scenarios, and because the loop and the analysis do not
+care who decided a setting.
+"""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Sequence
-
 import msgspec
+from msgspec.structs import asdict
 
 from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
-from splitbrain.harness.adapters.catalog import BUILTIN, DEFAULT_BUILD
-from splitbrain.harness.cluster import Fault
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.config.node_counts import NodeCounts
-from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file, workload_source_file
-from splitbrain.harness.faults.catalog import (
-    FAULT_TYPES,
-    SCHEDULABLE_TYPES,
-    list_all_fault_variants,
-)
-from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
+from splitbrain.harness.config.spec import RunSpec
 from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
-from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
-from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.varied_load import LoadPeriod
 
-# The internal name for `--cluster external`. Plans and saved files still use this older name, and the command line
-# accepts it too.
-EXTERNAL_CLUSTER = "elsewhere"
-EXTERNAL_CLUSTER_OPTION = "external"
-CLUSTER_TYPES = ("local", "docker", "sim", EXTERNAL_CLUSTER)
-CLUSTER_OPTION_VALUES = ("local", "docker", "sim", EXTERNAL_CLUSTER_OPTION)
-
-# The value of `--faults` that injects a random mix of the fault types that the cluster supports.
-CHAOS = "chaos"
-FIELDS_DRAWN_BY_CHAOS = ("nodes", "seconds", "rate", "concurrency")
-# Maps each short fault name, such as "isolate", to its full names, such as "partition:isolate".
-FAULT_NAMES_BY_KIND = {
-    kind: [f"{fault_type}:{kind}" for fault_type in SCHEDULABLE_TYPES if kind in list_all_fault_variants(fault_type)]
-    for owning_type in SCHEDULABLE_TYPES
-    for kind in list_all_fault_variants(owning_type)
-    if kind not in FAULT_TYPES[owning_type].long_name_kinds
-}
-
-MIN_RUN_SECONDS = 10.0
-MAX_CONCURRENCY = 500
-# The maximum number of seeds in a range. Python's `len()` overflows on any longer range.
-MAX_SEEDS = 2**63 - 1
-FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
-
-COMPARISON_SIDES = ("a", "b")
-# When two builds are compared, their clusters run side by side and take turns to receive requests. These are the
-# possible lengths of a turn. Turns are short because a busy machine's speed can change within 100 ms, and both builds
-# should see the same conditions.
-COMPARISON_TURNS_MS = (20, 50, 100)
-COMPARISON_BASELINE_SHARE = 0.6
-MAX_COMPARISON_BASELINE_SECONDS = 9.0
-
 OMISSION_REASON = "left out by the search in this run"
-ADAPTER_CHECK_SKIPPED_WARNING = (
-    "the adapter check was skipped on request: a mistake in the adapter can make this verdict wrong"
-)
-FIELDS_SET_BY_ADAPTER = (
-    "promises",
-    "time_scale",
-    "has_leader",
-    "may_hide_retries",
-    "requested_workloads",
-    "requested_faults",
-    "operation_timeout_ms",
-    "attempt_timeout_ms",
-    "varied_options",
-    "roles",
-    "fields_set_by_roles",
-    "custom_faults",
-    "adapter_requests",
-    "unsupported_requests",
-    "omitted_requests",
-    "load_periods",
-    "inspects_nodes",
-    "avoided",
-    "kept_faults",
-    "kept_requests",
-)
-FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 
 
-class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Holds all settings of one run.
+class StoreFit(msgspec.Struct, frozen=True):
+    """What the store allows, by its adapter's declarations. `store_defaults.py` decides it."""
+
+    # These take the place of the spec's fields.
+    cluster: str  # A Compose file needs Docker.
+    nodes: int
+    rate: float
+    concurrency: int
+    workloads: tuple[str, ...]
+    workload_files: tuple[str, ...]
+    faults: tuple[str, ...]
+    promises: str
+    options: tuple[str, ...]  # with references in place of secrets; only the adapter knows which values are none
+    varied_options: tuple[str, ...]  # the settings from chaos, under which all of this holds
+
+    # These tell what was replaced, for `Plan.as_requested`. Each is empty if nothing was.
+    requested_workloads: tuple[str, ...]
+    requested_faults: tuple[str, ...]
+    fields_set_by_roles: tuple[str, ...]  # those of `FIELDS_SET_BY_ROLES` that roles or a protocol client have set
+
+    roles: tuple[RoleLayout, ...]  # empty unless the adapter declares roles; `nodes` counts those of all roles
+    has_leader: bool
+    time_scale: float  # With 2.0, the store takes twice as long to react to faults as the built-in one.
+    operation_timeout_ms: int  # the mean; each operation gets its own random timeout
+    attempt_timeout_ms: int  # the mean for a single attempt of an operation
+    may_hide_retries: bool  # Nothing rules out that the client library silently sends an update again.
+    custom_faults: tuple[str, ...]
+    adapter_requests: tuple[str, ...]  # the kinds of request that the adapter adds to those of the workloads
+    unsupported_requests: tuple[tuple[str, str], ...]  # (kind of request, reason)
+
+
+class Steering(msgspec.Struct, frozen=True):
+    """How a run gets past earlier failures. `harness/search/avoidance.py` decides it."""
+
+    avoided: tuple[tuple[str, str], ...] = ()  # (kind, name) of the conditions that this run does without
+    kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.
+    kept_requests: tuple[str, ...] = ()  # likewise
+    settings: tuple[str, ...] = ()  # NAME=VALUE, in place of what the seed drew
+
+
+class LoadVariation(msgspec.Struct, frozen=True):
+    """How the load of a run varies. `harness/search/load_planner.py` decides it."""
+
+    words: tuple[str, ...] = ()  # of `--vary-load`, unless the user gave them; with the seed, they determine the rest
+    omitted_requests: tuple[str, ...] = ()
+    periods: tuple[LoadPeriod, ...] = ()  # empty if the load is steady
+    inspects_nodes: bool = False  # see `harness/driver/inspection.py`
+
+
+class SearchChoices(msgspec.Struct, frozen=True):
+    """What the search chose in the light of earlier runs. Only chaos on real nodes makes any choices."""
+
+    steering: Steering = Steering()
+    load: LoadVariation = LoadVariation()
+
+
+class Plan(RunSpec, frozen=True):
+    """Holds all settings of one run, as they are stored. The parts above explain the fields.
 
     Creating a plan never fails, so that the plan of any older run can be loaded. `validate_plan` checks the values.
     """
 
-    cluster: str = "local"
-    nodes: int = 5
-    workloads: tuple[str, ...] = ("register", "append")
-    faults: tuple[str, ...] = ("partition", "kill")
-    # The duration of the run, from the first operation until all faults are healed. In the simulator, this is simulated
-    # time.
-    seconds: float = 30.0
-    # The operations per second of an open-loop load. With 0, each client sends as fast as it gets responses.
-    rate: float = 600.0
-    concurrency: int = 40
-    seed: int = 1
-    build: str = DEFAULT_BUILD
-    # The adapter settings that the user has changed, each as NAME=VALUE, with references in place of secrets.
-    options: tuple[str, ...] = ()
-    # A second build of the store. The `version` fault upgrades or downgrades nodes to this build.
-    other_build: str = ""
-    # The store under test: a name from `harness/adapters/catalog.py`, or the path of an adapter.
-    system: str = "splitbrain"
-    out: str = "results"
-    # The subfolder of `out` in which the run is saved. A campaign sets this to its own folder.
-    name: str = "runs"
-    # The mean timeout of an operation. Each operation gets its own random timeout.
-    operation_timeout_ms: int = 1000
-    # The mean timeout of a single attempt of an operation.
-    attempt_timeout_ms: int = 500
-    # How long the healed cluster may take to elect a leader and to respond.
-    recovery_seconds: float = 20.0
-    # The time limit for checking the history. A run that lasts longer than this uses its own duration as the limit.
-    check_seconds: float = 120.0
-    # The number of consecutive seeds that are simulated as one batch. A value above 1 requires the simulator and
-    # `--faults chaos`.
-    block: int = 1
-    # The names of the settings that the user gave explicitly, possibly with their default values. Splitbrain never
-    # overrides these settings.
-    explicit_fields: tuple[str, ...] = msgspec.field(default=(), name="given")
-    # The simulator's strategy for generating random faults, such as "storm" (see `random_sim_run.py`). With "", a
-    # strategy is chosen at random.
-    strategy: str = ""
-    # Whether the history is checked during the run, so that the first violation ends the run.
-    stop_at_violation: bool = False
-    skip_adapter_check: bool = False
-    # When two builds are compared side by side, this says which of the two this run tests: "a" or "b". Both runs use
-    # the same seed.
-    side: str = ""
-    # When two builds are compared, they take turns to receive load. This is the length of a turn.
-    turn_ms: int = COMPARISON_TURNS_MS[0]
-    # The HOST:PORT of each node of an external cluster.
-    at: tuple[str, ...] = ()
-    # The hosts that the user allows Splitbrain to disrupt. All hosts of an external cluster must be listed here.
-    i_own: tuple[str, ...] = ()
-    # The consistency model against which the history is checked.
-    promises: str = "linearizable"
-    # How slowly the store reacts to faults. For example, 2.0 means that it takes twice as long as the built-in store.
-    time_scale: float = msgspec.field(default=1.0, name="tempo")
-    has_leader: bool = msgspec.field(default=True, name="led")
-    # Whether nothing rules out that the adapter's client library silently sends an update again.
-    may_hide_retries: bool = False
-    # The workloads as they were requested, if Splitbrain has adjusted `workloads` to the store. Otherwise it is empty.
+    # from `StoreFit`, with the values of the built-in store, for which a seed search loads no adapter
     requested_workloads: tuple[str, ...] = msgspec.field(default=(), name="asked")
-    # The faults as they were requested, if Splitbrain has adjusted `faults` to the store. Otherwise it is empty.
     requested_faults: tuple[str, ...] = msgspec.field(default=(), name="asked_faults")
-    # The Python files that define the user's own workloads.
-    workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
-    # The file from which `scheduled_faults` were loaded.
-    schedule: str = ""
-    # A fixed list of faults to inject, instead of faults that are generated from the seed.
-    scheduled_faults: tuple[Fault, ...] = msgspec.field(default=(), name="planned")
-    # The store settings that `--faults chaos` has chosen at random, each as NAME=VALUE. Unlike the user's own settings,
-    # they are not part of the store's display name (`target_name`).
-    varied_options: tuple[str, ...] = ()
-    # How many nodes of each kind the user has requested, such as "app=3".
-    role_counts: tuple[str, ...] = ()
-    # The kinds of node (roles) that the store has, such as "app" and "db", each with the names of its nodes. This is
-    # empty unless the adapter declares roles. `nodes` counts the nodes of all roles.
-    roles: tuple[RoleLayout, ...] = ()
-    # With roles or a protocol client, Splitbrain chooses `nodes`, `rate` and `concurrency` automatically, unless
-    # the user has set them. These are the names of the fields that it has chosen.
     fields_set_by_roles: tuple[str, ...] = ()
-    # The names of the faults that the adapter defines.
+    roles: tuple[RoleLayout, ...] = ()
+    has_leader: bool = msgspec.field(default=True, name="led")
+    time_scale: float = msgspec.field(default=1.0, name="tempo")
+    operation_timeout_ms: int = 1000
+    attempt_timeout_ms: int = 500
+    may_hide_retries: bool = False
     custom_faults: tuple[str, ...] = ()
-    # The kinds of request that the user has turned off.
-    skip_requests: tuple[str, ...] = ()
-    # The kinds of request that the adapter declares, in addition to those of the workloads.
     adapter_requests: tuple[str, ...] = ()
-    # (kind of request, reason) for those that the adapter or the store has turned off.
     unsupported_requests: tuple[tuple[str, str], ...] = ()
-    # The user's `--vary-load`. If it is empty, the search chooses.
-    vary_load: tuple[str, ...] = ()
-    # The kinds of request that chaos or `shrink` has turned off.
-    omitted_requests: tuple[str, ...] = ()
-    # Empty if the load is steady.
-    load_periods: tuple[LoadPeriod, ...] = ()
-    inspects_nodes: bool = False  # see `harness/driver/inspection.py`
-    # (kind, name) of the conditions of earlier failures that chaos does without in this run (`search/avoidance.py`).
+
+    # from `SearchChoices`; `shrink` and experiments change the load too
     avoided: tuple[tuple[str, str], ...] = ()
-    kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.
-    kept_requests: tuple[str, ...] = ()  # likewise
-    schedule_version: int = SCHEDULE_VERSION
+    kept_faults: tuple[str, ...] = ()
+    kept_requests: tuple[str, ...] = ()
+    omitted_requests: tuple[str, ...] = ()
+    load_periods: tuple[LoadPeriod, ...] = ()
+    inspects_nodes: bool = False
 
     @property
     def opening_seconds(self) -> float:
@@ -233,151 +152,36 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         is_unchanged = getattr(self, field) == getattr(Plan(), field) and field not in self.explicit_fields
         return is_unchanged or field in self.fields_set_by_roles
 
-    @property
-    def target_name(self) -> str:
-        """Returns a short name for the store under test, made of its name, build and changed settings.
-
-        For the built-in store, this is only the name of the build.
-        """
-        if self.system == BUILTIN:
-            return self.build
-        parts = [self.system.partition(".py")[0].rpartition("/")[2]]
-        if self.build != DEFAULT_BUILD:
-            parts.append(self.build)
-        return " ".join([*parts, *self.options])
-
-    def as_requested(self) -> Plan:
-        """Returns the plan as the user requested it: not yet adapted to the store, and without its output folder."""
-        defaults = Plan()
-        reset_fields = {
-            name: getattr(defaults, name) for name in FIELDS_SET_BY_ADAPTER if name not in self.explicit_fields
-        }
-        reset_fields |= {name: getattr(defaults, name) for name in self.fields_set_by_roles}
+    def as_requested(self) -> RunSpec:
+        """Returns the spec that this plan was made from, without its output folder and a schedule's settings."""
+        fitted = {"promises", "varied_options"}.difference(self.explicit_fields).union(self.fields_set_by_roles)
+        spec = RunSpec(**{name: getattr(self, name) for name in RunSpec.__struct_fields__ if name not in fitted})
         return msgspec.structs.replace(
-            self,
+            spec,
             out="",
             name="",
             workloads=self.requested_workloads or self.workloads,
             faults=self.requested_faults or self.faults,
-            **reset_fields,
         )
 
-    @property
-    def varies_settings(self) -> bool:
-        """Returns whether this run gives the store randomly chosen settings, which depend on the seed.
 
-        That is the case for `--faults chaos` on real nodes, unless the schedule comes from a file.
-        """
-        return CHAOS in self.faults and self.cluster != "sim" and not self.schedule
-
-    @property
-    def baseline_ns(self) -> int:
-        """Returns the length of the fault-free period at the start of the run, which is 0 with `--faults chaos`.
-
-        This period measures how the healthy store performs. The measurement determines how many operations must
-        succeed during the faults for the run to pass.
-        """
-        if CHAOS in self.faults:
-            return 0
-        if not self.side:
-            return round(min(3.0, max(1.5, 0.1 * self.seconds)) * SECOND)
-        if not self.faults:
-            return self.end_ns
-        return round(min(COMPARISON_BASELINE_SHARE * self.seconds, MAX_COMPARISON_BASELINE_SECONDS) * SECOND)
-
-    @property
-    def faults_end_ns(self) -> int:
-        """Returns the time by which the last fault must have ended. The load continues until `end_ns`."""
-        max_quiet_seconds = 0.3 if self.varies_settings else 2.0
-        return round((self.seconds - min(max_quiet_seconds, 0.1 * self.seconds)) * SECOND)
-
-    @property
-    def check_budget_seconds(self) -> float:
-        """Returns how long all checks of the run may take together."""
-        return max(self.check_seconds, self.seconds)
-
-    @property
-    def end_ns(self) -> int:
-        return round(self.seconds * SECOND)
-
-
-def parse_cluster_type(name: str) -> str:
-    """Converts the argument of `--cluster` to the internal name of that cluster type.
-
-    Raises `UsageError` for an unknown name.
-    """
-    if name in {EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION}:
-        return EXTERNAL_CLUSTER
-    return require_known_name("cluster", name, CLUSTER_OPTION_VALUES)
-
-
-def parse_seed_range(text: str, option: str = "--seeds") -> range:
-    """Parses a single seed, or an inclusive range of seeds such as `1..10`.
-
-    Raises `UsageError` for any other text. `option` is the command-line option that the error message mentions.
-    """
-    first, dots, last = text.partition("..")
-    if not dots:
-        last = first
-    if not (first.isdecimal() and last.isdecimal() and int(first) <= int(last) < MAX_SEEDS):
-        raise UsageError(
-            f"{option} must be A..B with A <= B < {MAX_SEEDS}, for example 1..20, or one seed, not {text!r}"
-        )
-    return range(int(first), int(last) + 1)
-
-
-def record_settings_given_by_user(plan: Plan, fields_set_by_user: Collection[str]) -> Plan:
-    """Records which settings the user has given explicitly, so that they are kept even if they equal their defaults.
-
-    Other settings may still change: `--faults chaos` chooses the number of nodes and the load at random, and the
-    workloads and faults are adapted to the store.
-    """
-    changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
-    if plan.system != BUILTIN and CHAOS not in plan.faults:
-        changeable.append("faults")
-        # Protect an option such as `--nodes 5`, where the user's value happens to be the default. It would otherwise
-        # look unset, and could be replaced with a value that suits the store. A non-default number of nodes, rate or
-        # concurrency is never replaced, so it need not be recorded.
-        changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
-    changeable.append("promises")
-    if plan.system != BUILTIN or CHAOS in plan.faults:
-        changeable.append("workloads")
-    return msgspec.structs.replace(
-        plan, explicit_fields=tuple(name for name in changeable if name in fields_set_by_user)
-    )
+def make_plan(spec: RunSpec, fit: StoreFit | None = None, choices: SearchChoices | None = None) -> Plan:
+    """Returns the plan as far as it is decided. A part that is missing leaves its fields as they are."""
+    fields = asdict(spec)
+    if fit is not None:
+        fields |= asdict(fit)
+    if choices is not None:
+        steering, load = choices.steering, choices.load
+        fields |= {
+            "avoided": steering.avoided,
+            "kept_faults": steering.kept_faults,
+            "kept_requests": steering.kept_requests,
+            "omitted_requests": load.omitted_requests,
+            "load_periods": load.periods,
+            "inspects_nodes": load.inspects_nodes,
+        }
+    return Plan(**fields)
 
 
 def hide_plan_secrets(plan: Plan) -> Plan:
     return msgspec.structs.replace(plan, options=hide_secrets_in_options(plan.options))
-
-
-def copy_plan_with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
-    """Returns the plan with these workloads, each given by its name or by its Python file.
-
-    Raises `UsageError` if a workload file cannot be found or loaded. Unknown workload names are kept.
-    """
-    workloads: list[str] = []
-    for name in names:
-        if name.endswith(".py"):
-            workloads += _load_workload_file(name)
-        else:
-            workloads.append(name)
-    files = dict.fromkeys(filter(None, map(workload_source_file, workloads)))
-    return msgspec.structs.replace(plan, workloads=tuple(workloads), workload_files=tuple(files))
-
-
-def register_user_workloads(plan: Plan) -> Plan:
-    """Loads the user's workload files, so that their workloads can be looked up by name.
-
-    Returns the plan unchanged. Raises `UsageError` if a file cannot be loaded.
-    """
-    for file in plan.workload_files:
-        _load_workload_file(file)
-    return plan
-
-
-def _load_workload_file(file: str) -> tuple[str, ...]:
-    try:
-        return register_workload_file(file)
-    except UserWorkloadError as error:
-        raise UsageError(str(error)) from error

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from splitbrain.checker import ModelError
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
-from splitbrain.harness.config.plan import Plan, register_user_workloads
+from splitbrain.harness.config.plan import Plan, make_plan
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.spec import SpecT, register_user_workloads
 from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
+
+
+def resolve_spec(spec: SpecT) -> SpecT:
+    """Returns the spec with the full names of its cluster and its workloads. Raises `UsageError` if it is invalid."""
+    plan = validate_plan(resolve_plan(make_plan(spec)))
+    return replace(spec, cluster=plan.cluster, workloads=plan.workloads, workload_files=plan.workload_files)
 
 
 def resolve_plan(plan: Plan) -> Plan:

@@ -16,7 +16,9 @@ from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault, reject_bare_move
 from splitbrain.harness.config.load_variation import validate_load_variation
 from splitbrain.harness.config.node_counts import MAX_NODES, validate_node_counts_against_roles
-from splitbrain.harness.config.plan import (
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.skipped_requests import remove_skipped_workloads, validate_request_kinds
+from splitbrain.harness.config.spec import (
     CHAOS,
     EXTERNAL_CLUSTER,
     FAULT_NAMES_BY_KIND,
@@ -24,10 +26,8 @@ from splitbrain.harness.config.plan import (
     MAX_CONCURRENCY,
     MAX_SEEDS,
     MIN_RUN_SECONDS,
-    Plan,
     parse_cluster_type,
 )
-from splitbrain.harness.config.skipped_requests import remove_skipped_workloads, validate_request_kinds
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,

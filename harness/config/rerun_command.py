@@ -6,7 +6,8 @@ import shlex
 
 import msgspec
 
-from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION, FIELDS_SET_BY_ADAPTER, Plan
+from splitbrain.harness.config.plan import Plan, SearchChoices
+from splitbrain.harness.config.spec import EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION, RunSpec
 from splitbrain.harness.config.user_workloads import is_workload_defined_in_adapter, workload_source_file
 from splitbrain.harness.util.program_name import PROGRAM
 
@@ -38,9 +39,8 @@ RENAMED_OPTIONS = {"promises": "consistency", "workloads": "workload", "seconds"
 # they do not come from the user.
 FIELDS_OMITTED_FROM_DESCRIPTION = frozenset(
     {
-        *FIELDS_SET_BY_ADAPTER,
         *("system", "build", "options", "cluster", "workloads", "faults", "seed", "out", "name"),
-        *("workload_files", "scheduled_faults", "explicit_fields", "side", "turn_ms"),
+        *("workload_files", "scheduled_faults", "explicit_fields", "side", "turn_ms", "promises", "varied_options"),
     }
 )
 
@@ -70,6 +70,14 @@ def format_run_command(plan: Plan) -> str:
     return shlex.join(argv)
 
 
+def format_search_options(choices: SearchChoices) -> str:
+    """Returns what to append to a run's command so that its settings and load no longer depend on earlier runs."""
+    argv = [word for setting in choices.steering.settings for word in ("--set", setting)]
+    if choices.load.words:
+        argv += ["--vary-load", ",".join(choices.load.words)]
+    return "".join(f" {shlex.quote(word)}" for word in argv)
+
+
 def format_rerun_command_outside_campaign(plan: Plan) -> str:
     """Returns the command that repeats one of a campaign's runs on its own.
 
@@ -85,7 +93,7 @@ def format_non_default_settings_as_suffix(plan: Plan) -> str:
     """
     defaults = Plan()
     description = ""
-    for field in Plan.__struct_fields__:
+    for field in RunSpec.__struct_fields__:
         value = getattr(plan, field)
         if field in FIELDS_OMITTED_FROM_DESCRIPTION or value == getattr(defaults, field):
             continue

@@ -1,15 +1,13 @@
-"""Applies the kinds of request that the user or the adapter turns off to a plan."""
+"""Finds and checks the kinds of request that the user or the adapter turns off."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec.structs import replace
-
 from splitbrain.harness.adapters.declarations.consistency_levels import list_unpromised_requests
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import RunSpec
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import BUILT_IN_WORKLOADS, WORKLOADS
@@ -43,25 +41,28 @@ def remove_skipped_workloads(workloads: Iterable[str], skipped: Iterable[str], *
     return tuple(remaining)
 
 
-def fit_requests_to_adapter(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
-    """Returns the plan with the adapter's own kinds of request, and with those that the adapter does not send."""
-    validate_request_kinds(plan.skip_requests, capabilities.request_kinds, "--skip-requests")
+def validate_skipped_requests(spec: RunSpec, capabilities: AdapterCapabilities) -> None:
+    validate_request_kinds(spec.skip_requests, capabilities.request_kinds, "--skip-requests")
     validate_request_kinds(capabilities.skip_requests, capabilities.request_kinds, f"{capabilities.name}.skip_requests")
-    omitted = [word[1:] for word in plan.vary_load if word.startswith("-")]
+    omitted = [word[1:] for word in spec.vary_load if word.startswith("-")]
     validate_request_kinds(omitted, capabilities.request_kinds, "--vary-load")
+
+
+def list_unsupported_requests(
+    workloads: Iterable[str], consistency_model: str, capabilities: AdapterCapabilities
+) -> tuple[tuple[str, str], ...]:
+    """Returns the kinds of request that the adapter does not send, each with the reason."""
     reasons = {}
-    for name in plan.workloads:
+    for name in workloads:
         workload = WORKLOADS[name]
-        for kind in sorted(workload.select_skipped_kinds(list_unpromised_requests(plan.promises))):
-            reasons[kind] = f"not covered by {plan.promises}"
+        for kind in sorted(workload.select_skipped_kinds(list_unpromised_requests(consistency_model))):
+            reasons[kind] = f"not covered by {consistency_model}"
         for f in sorted(workload.optional_operations):
             method = workload.asked(f).replace("-", "_")
             if method not in capabilities.methods:
                 reasons[f] = _explain_missing_method(method, capabilities)
     reasons |= capabilities.skip_requests
-    return replace(
-        plan, adapter_requests=tuple(capabilities.request_kinds), unsupported_requests=tuple(reasons.items())
-    )
+    return tuple(reasons.items())
 
 
 def _explain_missing_method(method: str, capabilities: AdapterCapabilities) -> str:

@@ -18,9 +18,14 @@ from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.hidden_retries import describe_risk_of_hidden_retries, may_hide_retries
 from splitbrain.harness.config.node_counts import validate_node_counts_against_roles
-from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
+from splitbrain.harness.config.plan import Plan, StoreFit, make_plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.skipped_requests import fit_requests_to_adapter, remove_skipped_workloads
+from splitbrain.harness.config.skipped_requests import (
+    list_unsupported_requests,
+    remove_skipped_workloads,
+    validate_skipped_requests,
+)
+from splitbrain.harness.config.spec import CHAOS, EXTERNAL_CLUSTER, RunSpec
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.faults.admin.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.faults.catalog import (
@@ -47,6 +52,7 @@ from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.faults.storage.write_faults import names_write_fault
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import DEFAULT_WORKLOAD_GROUPS, WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -61,17 +67,56 @@ MIN_CLIENTS_OF_LIGHT_LOAD = 12
 CLIENTS_PER_NODE_OF_LIGHT_LOAD = 3
 
 
-def fit_plan_to_adapter(
-    plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None] = lambda _: None
-) -> Plan:
-    """Returns the run's settings with the workloads, faults and timeouts adjusted to what the adapter supports.
+def fit_to_store(
+    spec: RunSpec, capabilities: AdapterCapabilities, log_message: Callable[[str], None] = lambda _: None
+) -> StoreFit:
+    """Decides the workloads, faults and timeouts of a run from the spec and from what the adapter supports.
 
     Raises:
         UsageError: The adapter supports no workload, or does not support a workload or fault that the user requested.
     """
-    plan = apply_adapter_node_roles_to_plan(plan, capabilities)
+    plan = apply_adapter_node_roles_to_plan(make_plan(spec), capabilities)
     validate_custom_fault_names(plan.system, capabilities.custom_faults, plan.faults)
     consistency_model = plan.promises if "promises" in plan.explicit_fields else capabilities.consistency_model
+    workloads, workload_files, uses_defaults = _fit_workloads(plan, capabilities, consistency_model)
+    faults, requested_faults = _fit_faults(plan, capabilities, log_message)
+    if uses_defaults or workloads != plan.workloads:
+        subject = "the workload is" if len(workloads) == 1 else "the workloads are"
+        log_message(f"{subject} {join_with_and(workloads)}, to suit {plan.system}; choose others with --workload")
+    validate_skipped_requests(spec, capabilities)
+    fit = StoreFit(
+        cluster=plan.cluster,
+        nodes=plan.nodes,
+        rate=plan.rate,
+        concurrency=plan.concurrency,
+        workloads=workloads,
+        workload_files=workload_files,
+        faults=faults,
+        promises=consistency_model,
+        options=hide_secrets_in_options(plan.options),
+        varied_options=capabilities.varied_options,
+        requested_workloads=plan.workloads if workloads != plan.workloads else (),
+        requested_faults=requested_faults,
+        fields_set_by_roles=plan.fields_set_by_roles,
+        roles=plan.roles,
+        has_leader=capabilities.has_leader,
+        time_scale=plan.time_scale * capabilities.time_scale,
+        operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
+        attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
+        may_hide_retries=may_hide_retries(plan, workloads, capabilities),
+        custom_faults=plan.custom_faults,
+        adapter_requests=tuple(capabilities.request_kinds),
+        unsupported_requests=list_unsupported_requests(workloads, consistency_model, capabilities),
+    )
+    if warning := describe_risk_of_hidden_retries(make_plan(spec, fit)):
+        log_message(warning)
+    return fit
+
+
+def _fit_workloads(
+    plan: Plan, capabilities: AdapterCapabilities, consistency_model: str
+) -> tuple[tuple[str, ...], tuple[str, ...], bool]:
+    """Returns the workloads, the files that define them, and whether neither the user nor the adapter named them."""
     has_default_workloads = plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
     chosen = plan
     if has_default_workloads and capabilities.workloads:
@@ -80,7 +125,13 @@ def fit_plan_to_adapter(
     workloads = _choose_workloads(chosen, capabilities, consistency_model, use_defaults=use_defaults)
     skipped = (*plan.skip_requests, *capabilities.skip_requests)
     workloads = remove_skipped_workloads(workloads, skipped, are_named=not has_default_workloads)
+    return workloads, chosen.workload_files, use_defaults
 
+
+def _fit_faults(
+    plan: Plan, capabilities: AdapterCapabilities, log_message: Callable[[str], None]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Returns the faults, and the requested ones if they were replaced. Exclusions from chaos replace nothing."""
     faults = plan.faults
     if faults == Plan().faults and "faults" not in plan.explicit_fields and not plan.schedule:
         faults = _choose_default_faults(plan, capabilities, log_message)
@@ -94,28 +145,7 @@ def fit_plan_to_adapter(
         for name in expanded_faults:
             _require_adapter_supports_fault(plan, name, capabilities)
     _require_faults_fit_nodes(plan, expanded_faults, capabilities)
-
-    if use_defaults or workloads != plan.workloads:
-        subject = "the workload is" if len(workloads) == 1 else "the workloads are"
-        log_message(f"{subject} {join_with_and(workloads)}, to suit {plan.system}; choose others with --workload")
-    plan = msgspec.structs.replace(
-        plan,
-        workloads=workloads,
-        workload_files=chosen.workload_files,
-        requested_workloads=plan.workloads if workloads != plan.workloads else (),
-        faults=expanded_faults,
-        requested_faults=plan.faults if has_other_faults or expanded_faults != faults else (),
-        promises=consistency_model,
-        operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
-        attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
-        time_scale=plan.time_scale * capabilities.time_scale,
-        has_leader=capabilities.has_leader,
-        varied_options=capabilities.varied_options,
-    )
-    plan = msgspec.structs.replace(plan, may_hide_retries=may_hide_retries(plan, capabilities))
-    if warning := describe_risk_of_hidden_retries(plan):
-        log_message(warning)
-    return fit_requests_to_adapter(plan, capabilities)
+    return expanded_faults, plan.faults if has_other_faults or expanded_faults != faults else ()
 
 
 def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabilities) -> Plan:

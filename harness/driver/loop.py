@@ -38,7 +38,8 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.live_rules import SlumpDetector
 from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.load_variation import list_disabled_requests_of_workload, list_flexible_workloads
-from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import COMPARISON_SIDES
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker, PersistentAdapterError
 from splitbrain.harness.driver.examination import examine_disagreements, examine_stopped_run
 from splitbrain.harness.driver.failover_load import FailoverLoad

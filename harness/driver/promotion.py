@@ -8,7 +8,7 @@ missed so many updates that it may have needed a snapshot.
 from __future__ import annotations
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.driver.follow_ups import find_last_recovered_fault_id
 from splitbrain.harness.driver.inspection import InspectedNode, Inspector
 from splitbrain.harness.faults.compound.catalog import COMPOUND

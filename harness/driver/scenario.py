@@ -13,8 +13,9 @@ import msgspec
 
 from splitbrain.harness.adapters.builtin.builds import get_simulator_overrides_for_bug
 from splitbrain.harness.cluster import Fault, cluster_capabilities
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.failure import Failure, identify_primary
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.faults.admin.members import MEMBERS

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import CHAOS
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.fault_times import scheduled_end_time_ns, scheduled_start_time_ns
 from splitbrain.harness.failures.scripted_faults import extra_run_time_for_slow_faults_ns

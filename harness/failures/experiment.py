@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import RunSpec
 from splitbrain.harness.diagnosis.conditions import ConditionSet, describe_requests
 from splitbrain.harness.diagnosis.evidence import has_failure
 from splitbrain.harness.diagnosis.failure import identify
@@ -48,9 +49,10 @@ from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
-from splitbrain.harness.runner.run import prepare_plan_adapter, run_scenario
+from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries, open_series
+from splitbrain.harness.runner.store_setup import prepare_plan_adapter
 from splitbrain.harness.search import history_file
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
@@ -70,9 +72,9 @@ MAX_NAMED_REQUESTS = 3
 EXPECTED_ERRORS = (ClusterError, UsageError, ResultsWriteError, OSError)
 
 
-def can_experiment_with(plan: Plan) -> bool:
+def can_experiment_with(spec: RunSpec) -> bool:
     """Each run needs a new cluster, so an external one is never touched."""
-    return plan.cluster in CLUSTER_OPENERS
+    return spec.cluster in CLUSTER_OPENERS
 
 
 def run_experiment(

@@ -20,7 +20,8 @@ import msgspec
 
 from splitbrain.harness.analysis.pass_criteria import STORED_PLACES_CRITERION, PassCriterion
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS
 from splitbrain.harness.diagnosis.failure import Failure, Match
 from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures

@@ -20,15 +20,15 @@ from splitbrain.harness.adapters.clients.results import ACCOUNTS
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.custom_fault_names import may_be_custom_fault
 from splitbrain.harness.config.node_counts import MAX_NODES
-from splitbrain.harness.config.plan import (
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.random_sim_faults import TRIGGER_EVENT_STRIDES
+from splitbrain.harness.config.spec import (
     CHAOS,
     CLUSTER_TYPES,
     FOLDER_NAME_PATTERN,
     MAX_CONCURRENCY,
-    Plan,
     register_user_workloads,
 )
-from splitbrain.harness.config.random_sim_faults import TRIGGER_EVENT_STRIDES
 from splitbrain.harness.disk.damage_targets import ANY_FILE
 from splitbrain.harness.disk.file_damage import DamageKind
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY

@@ -14,7 +14,8 @@ from splitbrain.harness.adapters.declarations.varied_settings import extract_opt
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.named_faults import build_fault_from_name
 from splitbrain.harness.config.node_counts import MAX_NODES, parse_node_count_per_role
-from splitbrain.harness.config.plan import MIN_RUN_SECONDS, Plan, parse_cluster_type
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import MIN_RUN_SECONDS, parse_cluster_type
 from splitbrain.harness.config.store_defaults import apply_adapter_node_roles_to_plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file

@@ -23,7 +23,8 @@ from splitbrain.harness.cluster import (
     NodeEvent,
     cluster_capabilities,
 )
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import (

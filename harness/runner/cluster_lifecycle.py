@@ -25,7 +25,8 @@ from splitbrain.harness.clusters.capacity_monitor import StoreFullError
 from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
 from splitbrain.harness.clusters.host_monitor import HostMonitor
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
-from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES
 from splitbrain.harness.config.user_workloads import find_traceback_location_in_files
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
 from splitbrain.harness.driver.loop import create_run_loop_state

@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.config.plan import register_user_workloads
 from splitbrain.harness.config.plan_resolution import resolve_plan
+from splitbrain.harness.config.spec import register_user_workloads
 from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature

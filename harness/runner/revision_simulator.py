@@ -27,6 +27,7 @@ from splitbrain.harness.adapters.builtin.builds import (
 from splitbrain.harness.cluster import ClusterError, cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
+from splitbrain.harness.config.spec import RunSpec
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.runner.run_result import RunResult
 
@@ -38,9 +39,9 @@ def is_build_from_other_git_revision(build: str) -> bool:
     return build.startswith("git:") and os.environ.get(LOADED_REVISION_VARIABLE) != build
 
 
-def needs_subprocess_for_git_revision(plan: Plan) -> bool:
-    """Returns whether a plan simulates another git revision of the built-in store, which needs a separate process."""
-    return cluster_capabilities(plan.cluster).runs_nodes_in_process and is_build_from_other_git_revision(plan.build)
+def needs_subprocess_for_git_revision(spec: RunSpec) -> bool:
+    """Returns whether a run simulates another git revision of the built-in store, which needs a separate process."""
+    return cluster_capabilities(spec.cluster).runs_nodes_in_process and is_build_from_other_git_revision(spec.build)
 
 
 def run_plan_with_git_revision(plan: Plan, command: str) -> RunResult:

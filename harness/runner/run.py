@@ -1,6 +1,7 @@
-"""Performs one run from its plan to its results. This module shows the steps in order, and delegates each of them.
+"""Performs one run from its spec to its results. This module shows the steps in order, and delegates each of them.
 
-    plan -> scenario -> drive the cluster -> RunLog -> analyze -> RunAnalysis -> result files and report
+    run_plan       what the user asked for -> what the store allows -> what the search chose -> plan -> scenario
+    run_scenario   scenario -> drive the cluster -> RunLog -> analyze -> RunAnalysis -> result files and report
 
 Data flows in one direction. The scenario keeps the planned faults; the `RunLog` owns the schedule that is adapted while
 the cluster runs.
@@ -8,7 +9,6 @@ the cluster runs.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Literal
@@ -16,23 +16,20 @@ from typing import Literal
 import msgspec
 
 from splitbrain.checker import rules
-from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.output_masking import postpone_masking
 from splitbrain.harness.config.load_variation import describe_varied_load
-from splitbrain.harness.config.node_counts import parse_node_count_per_role
-from splitbrain.harness.config.plan import Plan, hide_plan_secrets
-from splitbrain.harness.config.plan_resolution import resolve_plan
-from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
-from splitbrain.harness.diagnosis.conditions import ConditionKind
+from splitbrain.harness.config.plan import Plan, SearchChoices, Steering, hide_plan_secrets, make_plan
+from splitbrain.harness.config.plan_resolution import resolve_spec
+from splitbrain.harness.config.rerun_command import format_run_command, format_search_options
+from splitbrain.harness.config.spec import RunSpec
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_crashes_per_crash_point
-from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario, unroll_rounds
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario, unroll_rounds
 from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.node_logs import record_log_rules
@@ -40,7 +37,6 @@ from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
 from splitbrain.harness.runner.observer import observe_run
-from splitbrain.harness.runner.protocol_setup import probe_server
 from splitbrain.harness.runner.result_files import write_results
 from splitbrain.harness.runner.result_masking import mask_analysis
 from splitbrain.harness.runner.revision_simulator import (
@@ -50,15 +46,15 @@ from splitbrain.harness.runner.revision_simulator import (
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, load_history_into_run_log, write_run_log
 from splitbrain.harness.runner.run_metadata import collect_run_metadata, fingerprint_tested_store
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.store_setup import prepare_plan_adapter, set_up_store
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
-from splitbrain.harness.search.avoidance import list_avoided, steer_plan
+from splitbrain.harness.search.avoidance import apply_steered_settings, choose_steering, list_avoided
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
 from splitbrain.harness.search.known_outages import list_known_outages, list_standstill_errors
-from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
+from splitbrain.harness.search.load_planner import choose_load_variation
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
-from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
@@ -71,7 +67,7 @@ ReportPolicy = bool | Literal["unless-pass"]
 
 
 def run_plan(
-    plan: Plan,
+    spec: RunSpec,
     progress: ProgressReporter,
     argv: list[str] | None = None,
     command: str = "",
@@ -84,7 +80,7 @@ def run_plan(
     standstill_errors: Collection[str] = (),
     opens_night: bool = False,
 ) -> RunResult:
-    """Performs and analyzes one run, and stores everything in a new run folder.
+    """Plans, performs and analyzes one run, and stores everything in a new run folder.
 
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
@@ -94,34 +90,29 @@ def run_plan(
     its violations so far (`expected`), its known standstills, and whether the run is its configuration's first.
 
     Raises:
-        UsageError: The plan is invalid, or its build does not exist.
+        UsageError: The spec is invalid, or its build does not exist.
         ResultsWriteError: The results cannot be written.
         ClusterError: This machine cannot run this kind of cluster. If the cluster fails once the run has begun, the run
             gets the outcome `infrastructure` instead.
     """
-    plan = validate_plan(resolve_plan(hide_plan_secrets(plan)))
-    if needs_subprocess_for_git_revision(plan):
-        return run_plan_with_git_revision(plan, command)
-    adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
-    plan = hide_plan_secrets(plan)  # restores declared choices
-    # With the same settings, these messages would repeat those of the series' first run.
-    setup_progress = SilentProgress() if earlier_results and not adapter.capabilities.varied_options else progress
-    adapter = probe_server(plan, adapter, setup_progress)
-    requested, plan = plan, fit_plan_to_adapter(plan, adapter.capabilities, setup_progress.print_message)
-    search_history = None
-    if use_search_memory and should_track_faults_across_runs(plan):
-        search_history = history_file.load_tried_fault_counts(plan)
-    # The command that repeats this run must be built from the user's original settings. So build it before
-    # `generate_scenario`, which picks random settings for a simulated run with `--faults chaos`. The command line would
-    # reject some of those, such as a duration of three seconds.
-    command = command or format_run_command(plan)
-    if search_history and plan.varies_settings:
-        drawn = plan.varied_options
-        plan = steer_plan(plan, search_history, known, adapter.capabilities.varied, opens_night=opens_night)
-        if plan.varied_options != drawn:
-            plan, adapter = _refit_to_steered_settings(requested, plan)
-        command += "".join(f" --set {shlex.quote(option)}" for option in plan.varied_options if option not in drawn)
-    plan, command = _vary_load(plan, command, search_history)
+    spec = resolve_spec(spec)
+    if needs_subprocess_for_git_revision(spec):
+        return run_plan_with_git_revision(make_plan(spec), command)
+
+    adapter, fit = set_up_store(spec, progress, is_repeated=bool(earlier_results))
+    allowed = make_plan(spec, fit)
+    search_history, steering = None, Steering()
+    if use_search_memory and should_track_faults_across_runs(allowed):
+        search_history = history_file.load_tried_fault_counts(allowed)
+    if search_history and spec.varies_settings:
+        steering = choose_steering(allowed, search_history, known, adapter.capabilities.varied, opens_night=opens_night)
+    if steering.settings:  # That is another store, which may allow other things.
+        adapter, fit = set_up_store(spec, SilentProgress(), apply_steered_settings(fit.varied_options, steering))
+    load = choose_load_variation(make_plan(spec, fit), search_history or SearchHistory(), steering)
+    choices = SearchChoices(steering, load)
+
+    plan = make_plan(spec, fit, choices)
+    command = (command or format_run_command(plan)) + format_search_options(choices)
     scenario = generate_scenario(plan, search_history)
     for warning in iter_run_option_warnings(plan, scenario.faults):
         progress.print_message(warning)
@@ -142,30 +133,6 @@ def run_plan(
     )
 
 
-def _vary_load(plan: Plan, command: str, search_history: SearchHistory | None) -> tuple[Plan, str]:
-    """Returns the plan with the periods of its load, and the command that repeats them."""
-    if plan.vary_load:
-        plan = plan_varied_load(plan, plan.vary_load)
-    elif plan.varies_settings and not plan.side:
-        avoided = [name for kind, name in plan.avoided if kind == ConditionKind.REQUEST]
-        words = choose_load_variation(plan, search_history or SearchHistory(), avoided)
-        plan = plan_varied_load(plan, words)
-        command += f" --vary-load {shlex.quote(','.join(words))}"
-    return plan, command
-
-
-def _refit_to_steered_settings(requested: Plan, steered: Plan) -> tuple[Plan, PreparedAdapter]:
-    """What the store supports may depend on its settings."""
-    plan = msgspec.structs.replace(requested, varied_options=steered.varied_options)
-    adapter = prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
-    adapter = probe_server(plan, adapter, SilentProgress())
-    plan = fit_plan_to_adapter(plan, adapter.capabilities)
-    plan = msgspec.structs.replace(
-        plan, avoided=steered.avoided, kept_faults=steered.kept_faults, kept_requests=steered.kept_requests
-    )
-    return plan, adapter
-
-
 def run_scenario(
     scenario: Scenario,
     progress: ProgressReporter,
@@ -184,10 +151,11 @@ def run_scenario(
     If `search_history` is given, this run is added to it.
     """
     scenario = unroll_rounds(scenario)
+    if adapter is None:
+        adapter = prepare_plan_adapter(scenario.plan, scenario.conditions, progress)
+        # Only the adapter knows which values are secrets, and release 1.0 stored them all.
+        scenario = msgspec.structs.replace(scenario, plan=hide_plan_secrets(scenario.plan))
     plan = scenario.plan
-    adapter = adapter or prepare_plan_adapter(plan, scenario.conditions, progress)
-    plan = hide_plan_secrets(plan)  # restores declared choices
-    scenario = msgspec.structs.replace(scenario, plan=plan)
     _require_same_nodes(plan, adapter)
     disabled_requests = select_request_kinds(plan.list_request_kinds(), plan.disabled_requests)
     # A stored run is replayed without the kinds that its adapter has gained since.
@@ -261,34 +229,6 @@ def _create_run_log(
         for kind in list_known_outages(scenario.plan, search_history):
             log.caveats.append(f"not tested: {kind}, under which an earlier run had an outage")
     return log
-
-
-def prepare_plan_adapter(
-    plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
-) -> PreparedAdapter:
-    """Loads the adapter for the store under test, and prepares each version of the store that the run needs.
-
-    The user can ask for randomized store settings. A new run (`is_new_run`) draws them from the seed. A replay reuses
-    the settings that are stored in `plan`.
-    """
-    settings = {
-        "cluster": plan.cluster,
-        "seed": plan.seed,
-        "node_count": plan.nodes,
-        "limits": msgspec.to_builtins(conditions.limits),
-    }
-    varied_options = None if is_new_run and plan.varies_settings else plan.varied_options
-    role_counts = parse_node_count_per_role(plan.role_counts)
-
-    def prepare_build(build: str) -> PreparedAdapter:
-        return find_and_set_up_adapter(
-            plan.system, build, settings, progress.print_message, plan.options, varied_options, role_counts
-        )
-
-    adapter = prepare_build(plan.build)
-    if plan.other_build:
-        return msgspec.structs.replace(adapter, other_build=prepare_build(plan.other_build))
-    return adapter
 
 
 def _require_same_nodes(plan: Plan, adapter: PreparedAdapter) -> None:

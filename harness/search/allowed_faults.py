@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (

@@ -21,7 +21,8 @@ from splitbrain.harness.adapters.declarations.varied_settings import (
     format_setting_as_name_equals_value,
 )
 from splitbrain.harness.config.load_variation import list_optional_requests
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan, Steering
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import (
     ANY_FAULT,
     KILL,
@@ -60,10 +61,10 @@ class _Target(NamedTuple):
     cycle: str = ""
 
 
-def steer_plan(
+def choose_steering(
     plan: Plan, history: SearchHistory, known: Sequence[Failure], varied: VariedSettings, *, opens_night: bool = False
-) -> Plan:
-    """Returns the plan with what this run avoids and keeps. Whatever the user has fixed by options stays."""
+) -> Steering:
+    """Returns what this run avoids and keeps. Whatever the user has fixed by options stays."""
     targets: dict[tuple[Condition, ...], str] = {}
     for target in _list_targets(history, known, partial(_can_avoid, plan, varied), plan.seed):
         targets[target.conditions] = min(target.cycle, targets.get(target.conditions, target.cycle))
@@ -81,14 +82,20 @@ def steer_plan(
         for condition in conditions:
             kept += condition.list_implied()[1:2]  # Without power cuts, it is kills that may show a second bug.
     faults = [_choose_fault(plan, history, each) for each in kept if each.kind == ConditionKind.FAULT]
-    return replace(
-        plan,
+    settings = [_steer_setting(plan, varied, option, kept) for option in plan.varied_options]
+    return Steering(
+        avoided=plan.avoided,
         kept_faults=tuple(filter(None, faults)),
         kept_requests=tuple(
             sorted(name for kind, name in ConditionSet.of(kept).expand() if kind == ConditionKind.REQUEST)
         ),
-        varied_options=tuple(_steer_setting(plan, varied, option, kept) for option in plan.varied_options),
+        settings=tuple(option for option in settings if option not in plan.varied_options),
     )
+
+
+def apply_steered_settings(drawn: Sequence[str], steering: Steering) -> tuple[str, ...]:
+    """Returns all varied settings of a run, each as NAME=VALUE."""
+    return tuple({option.partition("=")[0]: option for option in (*drawn, *steering.settings)}.values())
 
 
 def list_avoided(plan: Plan) -> list[Condition]:

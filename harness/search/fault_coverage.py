@@ -7,7 +7,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
 from splitbrain.harness.holds.place_coverage import PlaceSummary
 from splitbrain.harness.search.allowed_faults import (

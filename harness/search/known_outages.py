@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from statistics import median_low
 
 from splitbrain.harness.analysis.liveness import SLOW_RULE
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.observation import Observation, collect_signatures
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name

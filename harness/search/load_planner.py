@@ -18,7 +18,8 @@ from splitbrain.harness.config.load_variation import (
     list_flexible_workloads,
     list_optional_requests,
 )
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import LoadVariation, Plan, Steering
+from splitbrain.harness.diagnosis.conditions import ConditionKind
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory
 from splitbrain.workloads.request_kinds import select_request_kinds
 from splitbrain.workloads.varied_load import LoadPeriod
@@ -47,8 +48,18 @@ WORKLOAD_OMISSION_RANGE = (0.0, 0.25)
 ADAPTER_OMISSION_RANGE = (0.15, 0.45)
 
 
-def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Collection[str] = ()) -> tuple[str, ...]:
-    """Returns the words of `--vary-load`. The `avoided` kinds of request are omitted in any case."""
+def choose_load_variation(plan: Plan, search_history: SearchHistory, steering: Steering) -> LoadVariation:
+    if plan.vary_load:
+        return draw_load_variation(plan, plan.vary_load)
+    if not plan.varies_settings or plan.side:
+        return LoadVariation()
+    words = _choose_words(plan, search_history, steering)
+    return replace(draw_load_variation(plan, words), words=words)
+
+
+def _choose_words(plan: Plan, search_history: SearchHistory, steering: Steering) -> tuple[str, ...]:
+    """The avoided kinds of request are omitted in any case, and the kept ones never."""
+    avoided = [name for kind, name in steering.avoided if kind == ConditionKind.REQUEST]
     is_given = {
         LoadAspect.RATE: not plan.has_default("rate"),
         LoadAspect.CLIENTS: not plan.has_default("concurrency"),
@@ -64,7 +75,7 @@ def choose_load_variation(plan: Plan, search_history: SearchHistory, avoided: Co
         workload_kinds = []
     chances = _rate_by_tries(workload_kinds, search_history, *WORKLOAD_OMISSION_RANGE)
     chances |= _rate_by_tries(adapter_kinds, search_history, *ADAPTER_OMISSION_RANGE)
-    chances |= dict.fromkeys(plan.kept_requests, 0.0)
+    chances |= dict.fromkeys(steering.kept_requests, 0.0)
     rng = Random(f"{plan.seed}/load/requests")  # noqa: S311 - not used for security
     words += [f"-{kind}" for kind in kinds if rng.random() < chances.get(kind, 0) or kind in avoided]
     return tuple(words)
@@ -85,14 +96,16 @@ def _rate_by_tries(kinds: Sequence[str], search_history: SearchHistory, low: flo
     }
 
 
-def plan_varied_load(plan: Plan, words: Collection[str]) -> Plan:
-    """Returns the plan with the load that the words of `--vary-load` and the seed determine."""
+def draw_load_variation(plan: Plan, words: Collection[str]) -> LoadVariation:
+    """Returns the load that the words of `--vary-load` and the seed determine."""
     plan = replace(plan, omitted_requests=tuple(word[1:] for word in words if word.startswith("-")))
     aspects = {aspect for aspect in LoadAspect if aspect in words or ALL in words}
     periods = _plan_opening(plan, aspects) if OPENING in words else []
     if aspects:
         periods += _draw_cycle(plan, aspects)
-    return replace(plan, load_periods=tuple(periods), inspects_nodes=LoadAspect.KEYS in aspects)
+    return LoadVariation(
+        omitted_requests=plan.omitted_requests, periods=tuple(periods), inspects_nodes=LoadAspect.KEYS in aspects
+    )
 
 
 def _plan_opening(plan: Plan, aspects: Collection[LoadAspect]) -> list[LoadPeriod]:

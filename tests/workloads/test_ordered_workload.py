@@ -10,7 +10,7 @@ from benchmarks.ordered_histories import WITH_REVISIONS, MemoryStore, Simulation
 from splitbrain.harness.adapters.builtin.adapter import Splitbrain
 from splitbrain.harness.adapters.clients.ordered_calls import ORDERED_OPERATIONS, OrderedOperation, ReplyError
 from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
-from splitbrain.harness.config.plan import EXTERNAL_CLUSTER
+from splitbrain.harness.config.spec import EXTERNAL_CLUSTER
 from splitbrain.systems import Entry, Reply, System
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.ordered.adapter_checks import check_requests

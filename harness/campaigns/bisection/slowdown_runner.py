@@ -21,7 +21,8 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     validate_builds_and_make_run_plan,
 )
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import COMPARISON_SIDES, MIN_RUN_SECONDS, Plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import COMPARISON_SIDES, MIN_RUN_SECONDS
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError

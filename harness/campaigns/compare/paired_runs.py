@@ -47,15 +47,9 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
-from splitbrain.harness.config.plan import (
-    CHAOS,
-    COMPARISON_SIDES,
-    COMPARISON_TURNS_MS,
-    MAX_COMPARISON_BASELINE_SECONDS,
-    Plan,
-)
-from splitbrain.harness.config.plan_resolution import resolve_plan
-from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan_resolution import resolve_spec
+from splitbrain.harness.config.spec import CHAOS, COMPARISON_SIDES, COMPARISON_TURNS_MS, MAX_COMPARISON_BASELINE_SECONDS
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.classification import list_sightings
@@ -266,7 +260,7 @@ def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressRe
         raise UsageError("a comparison needs at least one seed")
     plan_a, plan_b = spec.make_plans(plan)
     for own in (plan_a, plan_b):
-        validate_plan(resolve_plan(own))
+        resolve_spec(own)
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
         fingerprint_code_under_test(plan.system, own.build, plan.cluster, progress.print_message, own.options)
         if plan.cluster == "sim" and is_build_from_other_git_revision(own.build):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
+from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.failures import replay
 from splitbrain.harness.runner import real_cluster_session
 from tests.support.harness.cli import RunCli

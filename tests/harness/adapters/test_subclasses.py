@@ -9,8 +9,8 @@ from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.plans import fit_plan_to_adapter
 
 
 def test_a_subclass_that_writes_elsewhere_does_not_inherit_delete():

@@ -10,11 +10,11 @@ from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.campaigns import matrix as matrix_module
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.matrix import expand_campaign, format_campaign_configuration_label
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_paths import rebase_file_paths
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import FakeRunner, expand_to_cells, run_fake_campaign, run_nightly_campaign
+from tests.support.harness.plans import fit_plan_to_adapter
 
 
 def test_each_entry_of_settings_becomes_one_cell_whose_name_shows_them() -> None:

@@ -10,11 +10,11 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.analysis.consistency import check_history_with_step_budget, check_workload_history
-from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.config.spec import copy_spec_with_workloads
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.failures.bug_report import ISSUE_FILE
@@ -23,6 +23,7 @@ from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness.cli import RunCli, make_cli_runner
+from tests.support.harness.plans import fit_plan_to_adapter
 
 WALLET = """
 from splitbrain.workloads.invariants import InvariantWorkload, Read, Update
@@ -125,7 +126,7 @@ def test_mistakes_in_the_choice_of_a_workload_are_explained(tmp_path: Path) -> N
     with pytest.raises(UsageError, match=r"unknown workload 'walet'.*wallet"):
         resolve_plan(Plan(system=system, workloads=("walet",)))
     with pytest.raises(UsageError, match="calls the methods of an adapter"):
-        validate_plan(copy_plan_with_workloads(Plan(), [system]))
+        validate_plan(copy_spec_with_workloads(Plan(), [system]))
     with pytest.raises(UsageError, match=r"there is no file .*other\.py"):
         fit_default_plan(write_adapter(tmp_path, entry='"other.py"'))
     with pytest.raises(UsageError, match="needs methods that the adapter lacks: deposit"):
@@ -134,7 +135,7 @@ def test_mistakes_in_the_choice_of_a_workload_are_explained(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("consistency", ["linearizable", "stale reads", "read-committed"])
 def test_only_reads_that_the_run_marks_as_final_reach_the_final_invariant(consistency: str, tmp_path: Path) -> None:
-    copy_plan_with_workloads(Plan(), [write_adapter(tmp_path)])
+    copy_spec_with_workloads(Plan(), [write_adapter(tmp_path)])
     verdicts = [
         check_workload_history(
             "wallet", make_read_events(101, final=is_final), consistency, check_history_with_step_budget
@@ -145,7 +146,7 @@ def test_only_reads_that_the_run_marks_as_final_reach_the_final_invariant(consis
 
 
 def test_the_live_check_notices_a_broken_invariant_once_its_line_is_complete(tmp_path: Path) -> None:
-    copy_plan_with_workloads(Plan(), [write_adapter(tmp_path)])
+    copy_spec_with_workloads(Plan(), [write_adapter(tmp_path)])
     history = tmp_path / "history.jsonl"
     checks = StreamingChecks(history, ["wallet"])
     assert not checks.has_found_violation()

@@ -17,12 +17,12 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.append import APPEND
 from splitbrain.workloads.catalog import WORKLOADS
+from tests.support.harness.plans import fit_plan_to_adapter
 
 USER_STORE_PLAN = Plan(system="store.py")
 

@@ -15,7 +15,6 @@ from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.config.load_variation import list_flexible_workloads, list_optional_requests
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.config.user_workloads import register_workload_file
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
@@ -23,6 +22,7 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.workloads.catalog import WORKLOADS
+from tests.support.harness.plans import fit_plan_to_adapter
 
 
 class Store(System):

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
+from splitbrain.harness.config.spec import copy_spec_with_workloads
 from splitbrain.harness.config.user_workloads import register_workload_file
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
@@ -30,7 +31,7 @@ def make_ticket_workload_source(name: str, ticket_step: int = 1) -> str:
 
 def capture_load_error(file: Path) -> str:
     with pytest.raises(UsageError) as raised:
-        copy_plan_with_workloads(Plan(), [str(file)])
+        copy_spec_with_workloads(Plan(), [str(file)])
     return str(raised.value)
 
 
@@ -41,7 +42,7 @@ def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcom
     file = tmp_path / f"{name}.py"
     file.write_text(make_ticket_workload_source(name, ticket_step))
     plan = Plan(cluster="sim", nodes=3, faults=("kill",), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    plan = validate_plan(copy_plan_with_workloads(plan, ["append", str(file)]))
+    plan = validate_plan(copy_spec_with_workloads(plan, ["append", str(file)]))
     assert plan.workloads == ("append", name)
     assert f"--workload append,{file} " in format_run_command(plan)
     result = run_plan(plan, SilentProgress(), report=False)
@@ -59,7 +60,7 @@ def test_operations_with_a_wrong_workload_name_belong_to_the_workload_that_gener
     file = tmp_path / "vouchers.py"
     file.write_text(make_ticket_workload_source("vouchers").replace('Op("vouchers"', 'Op("tickets"'))
     plan = Plan(cluster="sim", nodes=1, faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
+    result = run_plan(validate_plan(copy_spec_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons
 
 
@@ -95,5 +96,5 @@ def test_user_workload_keeps_a_name_that_a_later_release_gave_to_a_built_in_one(
     file = tmp_path / "mine.py"
     file.write_text(make_ticket_workload_source("watch"))
     plan = Plan(cluster="sim", nodes=1, faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
+    result = run_plan(validate_plan(copy_spec_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons

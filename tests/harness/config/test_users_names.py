@@ -11,7 +11,6 @@ from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.config.user_workloads import _source_files_by_workload
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import validate_scenario
@@ -19,6 +18,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, expand_short_fault_na
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
+from tests.support.harness.plans import fit_plan_to_adapter
 
 
 class Store(System):

@@ -11,12 +11,12 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
-from splitbrain.harness.search.load_planner import plan_varied_load
 from splitbrain.harness.search.read_only_failovers import READ_ONLY_PARAMETER, is_read_only_failover
 from splitbrain.harness.sim.run import drive_simulated_run, simulate
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness import queued_reads_store, redis_server
+from tests.support.harness.plans import plan_varied_load
 
 ADAPTER = f"""
 from splitbrain.protocols import Redis

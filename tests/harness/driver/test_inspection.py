@@ -14,13 +14,13 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.record.run_log import create_empty_run_log
-from splitbrain.harness.search.load_planner import plan_varied_load
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.scripted_load import PlannedOp
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
+from tests.support.harness.plans import plan_varied_load
 
 NODES = ("n1", "n2", "n3")
 PLAN = Plan(nodes=3, seconds=6, rate=200, concurrency=9, workloads=("kv",), faults=("pause",), inspects_nodes=True)

@@ -14,7 +14,6 @@ from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.record.run_log import create_empty_run_log
@@ -22,6 +21,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
+from tests.support.harness.plans import fit_plan_to_adapter
 
 PLAN = Plan(nodes=3, seconds=4.0, rate=50.0, concurrency=3, faults=(), workloads=("read-write",))
 

@@ -25,7 +25,6 @@ from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -37,6 +36,7 @@ from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fault_fixture import NODES, FaultFixture
+from tests.support.harness.plans import fit_plan_to_adapter
 
 ADAPTER = """
 from splitbrain.systems import CustomFault, NotDone, Role, System

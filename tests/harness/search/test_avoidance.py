@@ -11,10 +11,10 @@ from splitbrain.harness.diagnosis.evidence import learn_conditions, learn_failur
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
-from splitbrain.harness.search.avoidance import steer_plan
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.fault_conditions import can_give, list_fault_condition_names
 from splitbrain.harness.search.history import SearchHistory
+from tests.support.harness.plans import steer_plan
 
 PLAN = Plan(faults=("chaos",), nodes=3, adapter_requests=tuple(f"k{number}" for number in range(20)))
 VARIED = {"cache": ("on", "off")}

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import Plan, SearchChoices, Steering, make_plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals
-from splitbrain.harness.search.load_planner import choose_load_variation, plan_varied_load
+from splitbrain.harness.search.load_planner import choose_load_variation
 from splitbrain.harness.search.request_coverage import (
     count_request_tries,
     list_suspect_requests,
@@ -22,14 +22,18 @@ from splitbrain.harness.search.request_coverage import (
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.generator import UNWRITTEN_VALUE
+from tests.support.harness.plans import plan_varied_load
 
 PLAN = Plan(faults=("chaos",), nodes=3)
+NO_STEERING = Steering()
 BEGUN = SearchHistory(totals=SearchTotals(runs=1))
 
 
-def draw(plan, history=BEGUN, avoided=None, count=40):
+def draw(plan, history=BEGUN, steering=NO_STEERING, count=40):
     plans = [replace(plan, seed=seed) for seed in range(count)]
-    return [plan_varied_load(plan, choose_load_variation(plan, history, avoided or {})) for plan in plans]
+    return [
+        make_plan(plan, choices=SearchChoices(load=choose_load_variation(plan, history, steering))) for plan in plans
+    ]
 
 
 def list_varied_fields(plan):
@@ -103,7 +107,9 @@ def test_a_request_that_shows_only_a_symptom_is_not_suspect(failed_workload, sus
 
 
 def test_an_avoided_kind_is_always_omitted():
-    assert {plan.omitted_requests for plan in draw(PLAN, avoided=["cas"])} == {("cas",)}
+    assert {plan.omitted_requests for plan in draw(PLAN, steering=Steering(avoided=(("requests", "cas"),)))} == {
+        ("cas",)
+    }
 
 
 def test_an_opening_that_cannot_be_fast_takes_little_time_from_the_faults():
@@ -114,4 +120,4 @@ def test_an_opening_that_cannot_be_fast_takes_little_time_from_the_faults():
 def test_a_kept_kind_is_never_omitted():
     plan, history = replace(PLAN, adapter_requests=("k",)), replace(BEGUN, requests={"k": RequestKindStats(9)})
     assert any(drawn.omitted_requests for drawn in draw(plan, history))
-    assert not any(drawn.omitted_requests for drawn in draw(replace(plan, kept_requests=("k",)), history))
+    assert not any(drawn.omitted_requests for drawn in draw(plan, history, Steering(kept_requests=("k",))))

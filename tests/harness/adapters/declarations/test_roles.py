@@ -13,14 +13,15 @@ from splitbrain.harness.adapters.declarations.roles import RoleError
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter_and_call_prepare
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.node_counts import NodeCounts, parse_node_counts
-from splitbrain.harness.config.plan import Plan, record_settings_given_by_user
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
+from splitbrain.harness.config.spec import record_settings_given_by_user
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.systems import Node, Nodes, Role
+from tests.support.harness.plans import fit_plan_to_adapter
 from tests.support.harness.topologies import SHOP, lay_out
 from tests.support.source_tree import ROOT
 

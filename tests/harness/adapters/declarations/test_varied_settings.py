@@ -11,11 +11,11 @@ from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter_and_c
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix, format_run_command
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.faults.scheduling.schedule import generate_schedule
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.plans import fit_plan_to_adapter
 
 ADAPTER = """
 from splitbrain.systems import System

@@ -20,8 +20,8 @@ from splitbrain.harness.adapters.loader import AdapterError, read_capabilities
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.sql.dialect import Binding
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.plans import fit_plan_to_adapter
 from tests.support.harness.sql_variants import list_wrong_variants
 
 # Otherwise, several workers would install the same libraries at once.

@@ -41,9 +41,9 @@ from splitbrain.harness.adapters.protocol_clients.redis.session import (
 from splitbrain.harness.adapters.protocols.ordered import Get, Put, Scan
 from splitbrain.harness.cluster import OperationAttempt
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness.cli import RunCli
+from tests.support.harness.plans import fit_plan_to_adapter
 
 EXAMPLE = Path(__file__).parents[4] / "examples" / "valkey" / "valkey.py"
 

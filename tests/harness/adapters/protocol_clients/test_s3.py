@@ -27,8 +27,9 @@ from splitbrain.harness.adapters.protocol_clients import base
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 from splitbrain.harness.adapters.protocols.ordered import Condition, Delete, Get, OrderedGuarantees, Put
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
-from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, Plan
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.config.spec import EXTERNAL_CLUSTER
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness import s3_server
 from tests.support.harness.s3_server import FLAWS, S3Server, make_error

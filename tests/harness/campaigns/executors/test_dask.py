@@ -30,14 +30,14 @@ from splitbrain.harness.campaigns.jobs import (
 )
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.runner.run import prepare_plan_adapter
+from splitbrain.harness.runner.store_setup import prepare_plan_adapter
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.history import SearchRunRecord, SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.inline_pool import InlinePool
+from tests.support.harness.plans import fit_plan_to_adapter
 from tests.support.raftnode.loopback_cluster import find_free_ports
 from tests.support.source_tree import ROOT
 

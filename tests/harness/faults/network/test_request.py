@@ -68,11 +68,11 @@ def test_chaos_tries_every_kind_in_a_small_share_of_its_time():
 
 def test_retries_may_be_hidden_unless_something_rules_them_out():
     plan, adapter = Plan(system="store.py", nodes=1), SimpleNamespace(protocol=None, client_is_tested=False)
-    assert may_hide_retries(plan, adapter)
-    assert may_hide_retries(replace(plan, nodes=3, skip_adapter_check=True), adapter)
-    assert not may_hide_retries(replace(plan, nodes=3), adapter)
-    assert not may_hide_retries(replace(plan, system="etcd"), adapter)
-    assert not may_hide_retries(plan, SimpleNamespace(protocol=None, client_is_tested=True))
+    assert may_hide_retries(plan, plan.workloads, adapter)
+    assert may_hide_retries(replace(plan, nodes=3, skip_adapter_check=True), plan.workloads, adapter)
+    assert not may_hide_retries(replace(plan, nodes=3), plan.workloads, adapter)
+    assert not may_hide_retries(replace(plan, system="etcd"), plan.workloads, adapter)
+    assert not may_hide_retries(plan, plan.workloads, SimpleNamespace(protocol=None, client_is_tested=True))
 
 
 @pytest.mark.parametrize(

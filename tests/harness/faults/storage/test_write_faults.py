@@ -11,7 +11,6 @@ from splitbrain.harness.analysis.caveats import list_caveats
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.config.store_defaults import fit_plan_to_adapter
 from splitbrain.harness.disk import syscall_interceptor_client
 from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -21,7 +20,8 @@ from splitbrain.harness.faults.catalog import can_faults_overlap
 from splitbrain.harness.faults.storage.write_faults import NO_AIO_ERROR_ARRIVED, is_write_fault
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner import cluster_lifecycle
-from splitbrain.harness.runner.run import prepare_plan_adapter, run_plan
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.store_setup import prepare_plan_adapter
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
@@ -29,6 +29,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness import aio_store, short_write_store
+from tests.support.harness.plans import fit_plan_to_adapter
 from tests.support.sampling import tiered_params
 
 OUTCOMES = {
