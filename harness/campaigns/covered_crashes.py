@@ -1,4 +1,15 @@
-"""Shows which distinct crashes a mark has covered, if its signature cannot tell them apart."""
+"""Shows which distinct crashes a mark has covered, if its signature cannot tell them apart.
+
+Two bugs can share a signature, as when both abort in a helper that is taken for the site
+(`harness/nodes/crashes/site.py`). The mark of one then hides the other. Two signs of that give a warning:
+
+- One mark has covered several signatures. A mark of an earlier release does so if its crash has several names today.
+  A mark with an offset covers all offsets of its module in other builds.
+- The call paths of one signature part, at a *fork*. If `get` crashes once below `load` and once below `apply`, the
+  warning says "get has the callers apply, load".
+
+Neither sign fails the night, since one bug may have several callers.
+"""
 
 from __future__ import annotations
 

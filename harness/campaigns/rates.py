@@ -1,5 +1,16 @@
 """Notices when a known failure has become much more frequent than when it was marked.
 
+A mark also covers a second bug with the same signature and conditions. Then only the rate shows that something has
+changed. But rates vary by chance and with the machine's load, and a night must not fail for that. So a *rise* is a
+rate of more than three times the usual one, beyond chance (`_has_risen`). The fewer the runs, the more it takes:
+
+| failed runs when marked | a rise, in a night of as many runs |
+|---|---|
+| 2 of 20 | 15 or more |
+| 10 of 100 | 46 or more |
+| 100 of 1,000 | 322 or more |
+| 34 of 100 | never: that rate cannot triple |
+
 A *setup* is all that decides a failure's rate apart from the store: the cluster, the load, the faults and the version
 of the planner. A *sample* is one night's runs with one setup. A mark has a *usual rate* for each setup. A rate
 depends on the time under load, and not on the wall time, which a failure lengthens by making its run wait.
@@ -110,6 +121,9 @@ def update_rates(
     """Adds the rates that the mark lacks, as after it was widened, and improves those from a much shorter night.
 
     The failure `needs` these conditions, and the mark covers all runs with the `covered` ones.
+
+    No rate goes up unless the user `accepts_rise`. If each marking took the night's rate, a slow rise would go
+    unnoticed.
     """
     rates = list(entry.rates)
     for sample in _select_samples(entry, samples):
@@ -185,6 +199,7 @@ def _select_unrated_runs(sample: Sample, rates: Iterable[UsualRate]) -> Sample:
 
 
 def _measure_first_rates(entry: KnownFailure, sample: Sample, needs: ConditionSet) -> Iterator[UsualRate]:
+    """Yields the failure's rate, and perhaps that of its strays from the fault that leaves the fewest."""
     counts = _count_runs(entry, sample, needs)
     if counts.runs:
         yield counts.make_rate()
@@ -238,14 +253,27 @@ def _count_runs(
 
 
 def _has_risen(usual: UsualRate, now: UsualRate) -> bool:
-    """A longer run may fail more often, but a shorter one need not fail less."""
+    """Returns whether tonight's rate is too high even if chance has raised it, and has lowered the usual one.
+
+    Take 10 failures in 100 runs when marked, and 46 in 100 tonight. The usual rate is at most 15.0 %. Three tries at
+    that rate fail in 38.6 % of cases. Tonight's rate is at least 39.2 %, which is more, and also more than three times
+    10 %. So it has risen. With 45 failures it is at least 38.3 %, which is not enough.
+    """
+    # A longer run may fail more often, but a shorter one need not fail less.
     factor = RISE_FACTOR * max(1, now.seconds / usual.seconds)
-    lowest = _find_lower_bound(now.failed, now.runs)
-    # So many runs would fail at most, if each had that many times the usual chances to fail.
-    highest = 1 - math.pow(_find_lower_bound(usual.runs - usual.failed, usual.runs), factor)
-    return lowest > highest and lowest * usual.runs > factor * usual.failed
+    lowest_rate = _find_lower_bound(now.failed, now.runs)
+
+    # A run gets `factor` tries to fail. A plain multiple of the bound would hide every rise after a short night: for
+    # 2 failures in 10 runs the bound is 45 %, and three times that is out of reach. Three tries give 83 %.
+    lowest_usual_pass_rate = _find_lower_bound(usual.runs - usual.failed, usual.runs)
+    highest_allowed_rate = 1 - math.pow(lowest_usual_pass_rate, factor)
+    is_beyond_chance = lowest_rate > highest_allowed_rate
+
+    # For a frequent failure, three tries give much less than three times its rate. So that is required as well.
+    exceeds_factor = lowest_rate * usual.runs > factor * usual.failed
+    return is_beyond_chance and exceeds_factor
 
 
 def _find_lower_bound(hits: int, tries: int) -> float:
-    """By Clopper and Pearson."""
+    """Returns the rate at which so many hits or more have the probability `BOUND_LEVEL`, by Clopper and Pearson."""
     return float(betaincinv(hits, tries - hits + 1, BOUND_LEVEL)) if hits else 0.0

@@ -27,6 +27,10 @@ The commands differ only in what they tolerate:
 | of a simulated search or `block`, or with fresh seeds | idle ones | too little happens in some random runs |
 | with fresh seeds, within a campaign's allowance | all | the next night tries other seeds |
 | pairs of `compare` | all | the other pairs still compare the builds |
+
+For example, take a night of 100 runs with fresh seeds, and the default allowance. If two runs have an infrastructure
+error and the others pass, the night passes. With three, it has an infrastructure error. If a single run hangs at a
+restart instead, and no mark covers that, the night is inconclusive whatever the allowance.
 """
 
 from __future__ import annotations
@@ -141,7 +145,12 @@ def are_unjudged_tolerated(runs: RunCounts, tolerance: Tolerance) -> bool:
 
 
 def share_allowance(fresh_runs: Sequence[RunCounts], tolerate: int | str | None) -> list[Tolerance]:
-    """Returns the tolerance for each of a night's combinations with fresh seeds. `tolerate` may be such as "5%"."""
+    """Returns the tolerance for each of a night's combinations with fresh seeds. `tolerate` may be such as "5%".
+
+    The allowance is for the whole night, and only shortfalls use it up. If they exceed it, none is tolerated. A
+    combination with too few judged runs gets no part of it: in a long night, the allowance could otherwise cover a
+    large share of a small combination's runs.
+    """
     run_count = sum(runs.total() for runs in fresh_runs)
     if tolerate is None:
         allowance = max(DEFAULT_ALLOWED_RUNS, run_count * DEFAULT_ALLOWED_PERCENT / 100)
