@@ -1,11 +1,24 @@
 """Estimates which commit introduced a failure that occurs in only some of the runs.
 
 A failing run proves that the tested commit is bad. A passing run proves nothing, but makes it more likely that the
-commit is good. How much more likely depends on the failure rate, which is estimated along the way.
+commit is good. How much more likely depends on the failure rate, which is estimated along the way. A
+plain binary search would take one lucky pass for proof, and never return to that half of the range.
 
 So each commit has a probability of being the first bad one, which Bayes' rule updates after every run. The next run
 tests the commit with the highest expected information gain. Runs that are still under way count with their likelier
 result meanwhile, so that parallel runs do not all ask the same question.
+
+For example, commit 0 of five has passed once, and commit 4 has failed in 3 of 10 runs. No usual rate is known. These
+are the probabilities in percent, where commit 0 stands for a bug that is older than the range:
+
+| after | 0 | 1 | 2 | 3 | 4 |
+|---|---|---|---|---|---|
+| those runs | 15 | 21 | 21 | 21 | 21 |
+| 5 passes of commit 2 | 8 | 10 | 10 | 36 | 36 |
+| a failure of commit 3 | 9 | 13 | 13 | 65 | 0 |
+| 44 more passes of commit 2 | 0.3 | 0.3 | 0.3 | 99 | 0 |
+
+Commit 2 needs so many passes because the rate is uncertain, and because it may have a lower rate of its own.
 
 If good commits have the failure too, a failing run proves nothing either. The model then has two rates, and looks for
 the commit from which the higher one holds. A *case* is one assumption about the rates.
@@ -32,7 +45,7 @@ VARYING_RATE_PRIOR = 0.1
 # could always be a bad one with a tiny rate, and would need twice the runs.
 VARYING_RATE_FACTOR = 3.0
 MIN_RATE_WEIGHT = 0.02  # of a rate far below the usual one, so that a few runs can overrule the prior
-NEVER = 1e-9
+NEVER = 1e-9  # stands for a probability of 0, which has no logarithm
 # If good commits fail too: their rate, as a share of that of bad commits. A campaign reports a rise above threefold.
 BACKGROUND_SHARES = (0.01, 0.05, 0.12, 0.22, 0.35)
 
@@ -71,6 +84,7 @@ class FailureModel:
             failures = int(passing[index].sum() < 1 / 2)
             counts[index] += (failures, runs - failures)
         current, passing = self._predict_passing(counts, runs)
+        # The runs either all pass, or some fail. This is the entropy that is left on average over these two results.
         remaining_entropy = _weigh_entropy(passing) + _weigh_entropy(np.maximum(current - passing, 0))
         remaining_entropy[[bool(commit.skip_reason) for commit in commits]] = np.inf
         return int(remaining_entropy.argmin())
@@ -81,6 +95,7 @@ class FailureModel:
         more_passes = counts + np.array([0, runs])
         if_bad = np.exp(self._compute_likelihoods_if_bad(more_passes) - self._compute_likelihoods_if_bad(counts))
         if_good = (1 - self._good_rates) ** runs
+        # Commit i is bad if j <= i, which is the lower triangle.
         return joint.sum(axis=1), np.where(np.tri(len(counts), dtype=bool), if_bad @ joint.T, joint @ if_good)
 
     def _compute_joint_posterior(self, counts: Counts) -> Probabilities:

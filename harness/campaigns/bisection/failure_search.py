@@ -2,6 +2,10 @@
 
 Both ends are checked first: the bad one must show the failure, and the good one must have had a run with a verdict.
 From then on `failure_model.py` chooses the commits. It returns to the good end as long as that may be bad too.
+
+A run counts as a failure, as a pass, or as *unjudged*. One that did not start, or that another failure has ended, had
+no chance to show this failure. As a pass it would clear a bad commit, and the search would blame a later one. A commit
+with nearly only such runs is skipped.
 """
 
 from __future__ import annotations

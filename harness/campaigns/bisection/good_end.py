@@ -4,7 +4,15 @@ A build without the failure may just have had too few runs. It *counts as good* 
 of the failures into the later builds' runs. The clean runs of later builds count for it too, since they would be bad if
 it were. If no build gets that far, the oldest clean one is the best guess. The search checks its good end either way.
 
-For a failure that has risen, a build is *clean* if it had less than half of the later builds' rate.
+A build is *clean* if it did not have the failure. For a failure that has risen, it is enough that it had less than half
+of the later builds' rate.
+
+For example, 2 of tonight's 100 runs fail, and each earlier build has had 100 clean runs. If last night's build had the
+bug too, chance would put both failures into tonight's runs in 25 % of cases. Over two earlier builds that is 11 %, and
+over three 6 %. So the third build back is the good end.
+
+A good end that is too late has the bug itself, and the search then names no commit. One that is too early only makes
+the range longer.
 """
 
 from __future__ import annotations
@@ -83,5 +91,8 @@ def cut_at_absence(
 
 
 def _compute_chance(bad: BuildRuns, clean: BuildRuns) -> float:
-    """The binomial test for two rates, which stays fast with millions of simulated runs."""
+    """Returns the probability that `bad` gets so many of the failures or more, if both have the same rate.
+
+    This is the binomial test for two rates, which stays fast with millions of simulated runs.
+    """
     return float(betainc(bad.failed, clean.failed + 1, bad.judged / (bad.judged + clean.judged)))

@@ -4,7 +4,8 @@ Commit 0 is the *good end*, and the last one the *bad end*. Each commit has a pr
 That of commit 0 stands for "no commit of the range is to blame".
 
 No run can tell a skipped commit from the next one, so the two form a *group*. A search ends when one group is likely
-enough.
+enough. For example, commit 2 does not build, and commits 2 and 3 have 49.8 % each. Neither could ever reach 99 %, but
+their group has. So the search ends, and names both.
 """
 
 from __future__ import annotations
@@ -120,7 +121,10 @@ def describe_doubt(probabilities: Probabilities) -> str:
 
 
 def sum_log_likelihoods(if_good: NDArray[np.float64], if_bad: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Takes each commit's log-likelihood on the first axis. Row i of the result is that of "bad from commit i on"."""
+    """Takes each commit's log-likelihood on the first axis. Row i of the result is that of "bad from commit i on".
+
+    That is the sum of `if_good` over the commits before i, and of `if_bad` over the others.
+    """
     bad_from_here = np.cumsum(if_bad[::-1], axis=0)[::-1]
     total: NDArray[np.float64] = bad_from_here + np.cumsum(if_good, axis=0) - if_good
     return total

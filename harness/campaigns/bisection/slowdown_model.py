@@ -9,7 +9,19 @@ step needs about one pair for each halving. A step that stays within the limit b
 have a level of its own, since speed drifts too.
 
 The noise of a pair is unknown, and is estimated along the way. It has Student's t-distribution, so that a single
-disturbed pair proves little.
+disturbed pair proves little. A *spread* is one candidate for the size of that noise.
+
+For example, the limit is 10 %, and three pairs have found the last of five commits 28, 30 and 33 % worse. These are the
+probabilities in percent that a commit is the first bad one:
+
+| after | none | 1 | 2 | 3 | 4 |
+|---|---|---|---|---|---|
+| those pairs | 0.8 | 25 | 25 | 25 | 25 |
+| a pair in which commit 2 is 1 % worse | 0.3 | 0.5 | 0.5 | 49 | 49 |
+| then one in which commit 3 is 29 % worse | 0.05 | 0.45 | 0.45 | 98.8 | 0.3 |
+| or instead, 11 % worse | 0.8 | 1.3 | 1.3 | 40 | 56 |
+
+In the last row, a plain binary search would blame commit 3, although it exceeds the limit by less than the noise.
 """
 
 from __future__ import annotations
@@ -33,8 +45,8 @@ DISTANCE_LOG_PRIORS = np.log(normalize(-np.log(DISTANCES + 0.1)))
 OFFSETS = np.concatenate([-DISTANCES, DISTANCES])
 IS_ABOVE = OFFSETS > 0
 LEVEL_LOG_PRIORS = np.tile(DISTANCE_LOG_PRIORS, 2)
-OWN_LEVEL_PRIOR = 0.2
-NO_STEP_ODDS = 0.2
+OWN_LEVEL_PRIOR = 0.2  # that a commit has neither the level 0 nor that of the bad end
+NO_STEP_ODDS = 0.2  # before any pair, against a step at any of the commits
 
 
 class _LogLikelihoods(NamedTuple):
@@ -54,6 +66,7 @@ def compute_slowdown_probabilities(log_ratios: Sequence[Sequence[float]], log_li
     log_weights = sum_log_likelihoods(if_good, if_stepped) - np.log(len(commits) - 1)
     log_weights[0] = if_good.sum(axis=0) + np.log(NO_STEP_ODDS)
     joint = normalize(log_weights + LEVEL_LOG_PRIORS)
+    # Only a step to a level above the limit blames its commit. All the rest counts for "none".
     probabilities: Probabilities = joint[..., IS_ABOVE].sum(axis=(1, 2))
     probabilities[0] = max(0.0, 1 - probabilities[1:].sum())
     return probabilities

@@ -2,6 +2,9 @@
 
 The first pairs measure the bad end. Of several figures with a limit, the search then follows the one that exceeds it
 most clearly. Each further pair goes to the commit that is as likely to be good as bad, by `slowdown_model.py`.
+
+A commit that is right at the limit could take any number of pairs. So a commit is skipped after `MAX_PAIRS_PER_COMMIT`,
+and may then be named together with the next one (`search.py`).
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ class SlowdownSearch(Search):
         """The one that is followed. Only the opening pairs count, so that it stays the same."""
 
         def score_excess(figure: str) -> tuple[int, float]:
+            """Ranks by the number of pairs, and then by the excess over the limit in units of the figure's noise."""
             opening = self.commits[-1].log_ratios.get(figure, [])[:OPENING_PAIRS]
             if not opening:
                 return 0, 0.0

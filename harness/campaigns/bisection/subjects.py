@@ -3,6 +3,10 @@
 A *subject* is a failure that is new, back or risen, a slowdown beyond a limit, or a bisection that an earlier night has
 left unfinished. An answer is carried from night to night, also once the failure is marked as known. It is bisected
 again only if it has clearly been gone since, if it is now back or risen, or if its commits have left the branch.
+
+Bisecting the same failure every night would take the time of new ones. But a signature can return with another bug, and
+the old answer would then blame the commit of a bug that has been fixed. `cut_at_absence` in `good_end.py` tells the two
+cases apart.
 """
 
 from __future__ import annotations

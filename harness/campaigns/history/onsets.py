@@ -2,6 +2,12 @@
 
 A night without the failure says something only if it ran a combination in which the failure occurs, on another build,
 and often enough. Such runs are *clean*. A few clean runs between two nights with the failure are taken for luck.
+
+Otherwise a rare failure would seem new after each night that missed it, and would point to an innocent commit. Clean
+runs are *convincing* if, at tonight's rate, they would all have passed in less than one case of 20. For a failure in 5
+of tonight's 100 runs, that takes 60 clean runs. The search goes back through the nights until it has found as many.
+
+Runs without the failure on a build that is known to have it are *lucky*. They vouch for nothing, however many they are.
 """
 
 from __future__ import annotations
