@@ -3,6 +3,14 @@
 Models take an update's value from its invocation. So each such *late* update would write nil, and a store that lost all
 of them would pass. A completion may also hold a revision or the old value, so the values count only once a read has
 returned one of them.
+
+For example:
+
+    invoke write nil, ok write 5, then a read of 5      is checked as a write of 5, with a warning
+    invoke write nil, ok write 5, then a read of nil    is an error, which asks the user
+
+In the second history, either the write was lost, or it wrote nil and 5 is its revision. Either verdict would be a
+guess. An indeterminate late update is an error too: nothing shows its value, so it may have written anything.
 """
 
 from __future__ import annotations

@@ -1,6 +1,16 @@
 """Finds the keys whose last reads may lack an update only by chance, so that a run can read them again.
 
 If every tenth read of a node is stale, its last two reads of a key look like a loss in one case of a hundred.
+
+A *doubt* is a key whose last final reads at one node all lack an update. It lasts until a read has the update, or the
+streak is too long for chance, at that node's rate of stale reads. The rate leaves out the streaks at the end, or a real
+loss would make itself look like chance.
+
+| stale among the node's earlier reads | wrong final reads in a row that end the doubt |
+|---|---|
+| 0 of 1,000 | 3 |
+| 100 of 1,000 | 10 |
+| 500 of 1,000 | 30 |
 """
 
 from __future__ import annotations
@@ -48,5 +58,6 @@ def find_doubts(history: History, model: Model, rates: dict[str | None, float]) 
             if count := sum(response.op.invoke_index in finals for response in streak):
                 streaks[Doubt(key, node, streak[0].op.invoke_index)] = count
     for node, count in reads.items():
+        # Laplace's rule of succession: a node that has not been stale so far may still be, so no rate is 0.
         rates.setdefault(node, (stale_reads[node] + 1) / (count + 2))
     return [doubt for doubt, count in streaks.items() if rates[doubt.node] ** count > _MAX_CHANCE]

@@ -1,4 +1,13 @@
-"""Names a crash after its gist and its site, as in `signal 6/the log has a gap at #/in Log.append`."""
+"""Names a crash after its gist and its site, as in `signal 6/the log has a gap at #/in Log.append`.
+
+The *gist* is the part of its message that gives the reason. The *site* is where in the store's code it happened
+(`harness/nodes/crashes/site.py`). A name must be the same on every node and after a rebuild, or a known crash would be
+new every night. So numbers and paths are masked: "a gap at 17" becomes "a gap at #". But it must also differ between
+bugs, or the mark of one would hide another.
+
+No name achieves both every time. So a finding also keeps its call paths and, unless its site identifies it, its last
+words. `harness/campaigns/covered_crashes.py` shows by them what a mark has covered.
+"""
 
 from __future__ import annotations
 

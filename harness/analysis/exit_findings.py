@@ -1,6 +1,11 @@
 """Turns judged exits into findings: one for each distinct crash of a node.
 
-If a member keeps exiting until the end of the run, its last exit is a violation, whatever explains it.
+Exits of a node that have the same name share a finding, so a crash loop is reported once. Exits with different names do
+not, or the mark of one would hide the other. The first violation of a name stands for it, or else its first exit.
+
+If a member keeps exiting until the end of the run, it has *stayed down*. Its last exit is then a violation, whatever
+explains it: a full disk may excuse an exit, but the node must come back once there is space. Only damaged files are a
+reason to stay down (`corrupted_nodes.py`).
 """
 
 from __future__ import annotations

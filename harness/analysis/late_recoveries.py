@@ -2,6 +2,20 @@
 
 There are three sources, since clients send nothing while the loop waits for a node: the slumps of the load, the rounds
 of final reads, and the time until a restarted node opened its port. Each gives a lower bound.
+
+A store that is late after one fault may be well by the end of the run, so the final reads alone would let it pass. A
+*delay* is a recovery that took longer than the timeout. Only calm time counts (`harness/record/calm_periods.py`),
+since a correct store may wait for a peer that another fault keeps down.
+
+For example, a fault is healed at 20 s, the timeout is 10 s, and a client writes once a second:
+
+| the writes that fail | the delay |
+|---|---|
+| all from 20 s to 34 s | at least 14 s |
+| those from 20 s to 24 s, and one at 34 s | none: the store was back in time, and one failure is no outage |
+
+The machine may give a delay an *excuse* or a *doubt* (`slowdowns.py`). With an excuse it is no failure, but the run
+cannot pass. With a doubt it is an unexplained failure.
 """
 
 from __future__ import annotations
@@ -113,6 +127,7 @@ def _add_excuse(log: RunLog, delay: Delay) -> Delay:
     period = delay.start_ns, delay.start_ns + delay.length_ns
     if not (excuse := explain_delay(log, *period, log.max_outage_ns)):
         return delay._replace(doubt=delay.doubt or doubt_delay(log, *period, log.max_outage_ns))
+    # A busy machine slows down only a node that is working. One that sleeps would have been late on any machine.
     idle_ns = min((measure_idle_ns(log, node, *period) for node in delay.starting_nodes), default=0)
     if idle_ns > log.max_outage_ns and not has_stalled(log):
         return delay._replace(doubt=f"{excuse}, although the store was idle for {idle_ns / SECOND:.0f} s of that time")
@@ -148,11 +163,12 @@ def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
     for index, (period, group) in enumerate(groupby(slump.replies, key=lambda reply: reply.period)):
         replies = list(group)
         has_answered_first = index == 0 and slump.last_answer_ns >= period.start_ns
+        # If the store had served in this period, the outage began with its first failure, and not with the heal.
         start_ns = max(period.restart_ns, replies[0].invoked_ns if has_answered_first else 0)
         late = [reply for reply in replies if reply.invoked_ns > start_ns + log.max_outage_ns]
         while late and late[-1].error is None:
             late.pop()
-        if not late or is_slowness(late):
+        if not late or is_slowness(late):  # No guarantee limits latency.
             continue
         # Without any answer in between, the early failures are evidence too.
         outage = [reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns]

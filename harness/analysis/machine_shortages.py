@@ -1,6 +1,16 @@
 """Blames the machine for a finding, but only for a shortage that was measured, and that fits the finding.
 
 Words in a node's log are no evidence: they may come from an injected fault, or from a limit of the node's own.
+
+A campaign tolerates a few infrastructure errors, so a crash that is wrongly blamed on the machine can pass unseen. But
+without this rule, a node that the OOM killer has ended would count against the store.
+
+| the shortage | fits |
+|---|---|
+| a nearly full results disk, if it holds the nodes' data | any failure but a wrong result |
+| a kill by the OOM killer | an exit by SIGKILL within 5 s, of a node without a memory limit of its own |
+| low memory | a crash within 5 s that names a lack of memory |
+| any, if the cluster did not come up | an unexplained failure |
 """
 
 from __future__ import annotations

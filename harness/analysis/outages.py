@@ -2,6 +2,13 @@
 
 Many stores promise no failover in that case, so an outage is a caveat. It is a violation if the adapter makes that
 promise, the control has passed, and there is no *doubt*: another possible reason why no update succeeded.
+
+A *sick* leader runs but cannot work: its disk hangs, or it hears no peer. An *outage* means that no update succeeds at
+any node within the recovery timeout and two client timeouts. The rules of `liveness.py` cannot see that, since they
+apply only while no fault is in force.
+
+The *control* follows the outage: the leader is cut off entirely. If the other nodes then serve updates, they were able
+to, and it was the sick leader that held them up. If they do not, the cause may lie elsewhere.
 """
 
 from __future__ import annotations

@@ -2,6 +2,19 @@
 
 Only the load of other processes excuses a store, or one that spins would excuse itself. The load of its own nodes is a
 doubt: on machines of their own, they might have been in time.
+
+The *load* is the number of runnable threads for each core. The *slowdown* is the part of it that is not the nodes', but
+at least 1. A store gets its allowed time multiplied by the slowdown. Without that, a busy CI machine would accuse a
+correct store. For example, a store takes 40 s to recover, and 20 s are allowed:
+
+| load | of that, the nodes' | slowdown | the delay |
+|---|---|---|---|
+| 3 | 0.5 | 2.5 | is excused, as any up to 50 s would be |
+| 3 | 2.5 | 1 | is in doubt, and so is an unexplained failure at most |
+| 1 | 0.5 | 1 | counts against the store |
+
+A *stall* is a time in which Splitbrain itself did not get to run. Only the length of the run's worst stall is used, and
+not its time. A stall of 3 s adds 12 s to the allowed time.
 """
 
 from __future__ import annotations
@@ -76,7 +89,8 @@ def measure_idle_ns(log: RunLog, node: str, start_ns: int, end_ns: int) -> int:
 def explain_timeouts(log: RunLog, start_ns: int, end_ns: int, *, has_coped: bool = True) -> str | None:
     """Returns how the machine explains that requests timed out in that time.
 
-    If the store `has_coped` with the machine's load before, that must have risen.
+    If the store `has_coped` with the machine's load before, that must have risen. Otherwise a machine that is always
+    busy would explain any share of hanging requests.
     """
     slowdown = measure_slowdown(log, start_ns, end_ns)
     earlier = measure_slowdown(log, 0, start_ns - 1) if has_coped else 1.0

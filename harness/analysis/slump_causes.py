@@ -3,6 +3,16 @@
 A stuck key drags down its kind of operation, a kind drags down all nodes, and a sick node drags down all kinds. Where
 the failures happened tells which it is. What is left without the requests of one cause is judged by itself, so a node
 that refuses is found even while every cas fails.
+
+For example, clients send 300 writes to three nodes in turn:
+
+| the failed writes | in a slump | the cause |
+|---|---|---|
+| all 100 at n3 | writes, and the updates at n3 | the updates at n3 |
+| 180, at all nodes | writes, and the updates at each node | writes |
+
+If every slump were reported, one bug would have several signatures. If only one were, its mark or its excuse would hide
+an unrelated failure.
 """
 
 from __future__ import annotations
@@ -18,7 +28,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 # Fewer failures could be bad luck, such as transactions that conflict.
 MIN_FAILED_UPDATES = 10
-MIN_LOCAL_SHARE = 0.9
+MIN_LOCAL_SHARE = 0.9  # of a kind's failures; with so many, stuck keys or sick nodes account for its slump
 
 
 class Causes(NamedTuple):
@@ -51,6 +61,7 @@ def _select_lasting(log: RunLog, slumps: Iterable[Slump], is_explained: Callable
 
 
 def _has_lasted(log: RunLog, slump: Slump) -> bool:
+    """The requests after the recovery timeout must show the slump by themselves. Earlier ones may rightly fail."""
     deadline_ns = max(slump.replies[0].invoked_ns, log.last_heal_ns) + log.max_outage_ns
     late = Share.of([reply for reply in slump.replies if reply.invoked_ns > deadline_ns])
     return slump.goes_on and late.is_below(slump.usual)

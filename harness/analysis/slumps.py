@@ -1,13 +1,24 @@
 """Follows the share of requests that a store answers, and finds its slumps.
 
+A single success does not show that a store has recovered, and a single failure does not show that it is broken. Stores
+also differ in what they refuse while they are healthy. So each is measured against its own earlier share of answers
+(`harness/record/answers.py`).
+
 A *service* is one kind of operation, or the reads or the updates at one node. Only its requests in calm periods count.
 A *slump* begins with a request that gets no answer, and ends once the service answers as it used to. Page's CUSUM test
 decides that: each request adds to a score by how much likelier it is with half of the usual share of answers than with
 the usual share, and the slump ends when the score is back at 0. For a service that had always answered, five answers
 make up for one failure:
 
-    answered   + + + + - - - - - - + + + + +      an outage, such as an election
-    answered   + + + + - - + - - - - + - - - ...  a slump that goes on, although some requests succeed
+    answered     +    -    -    -    +    +    +    +    +         an outage, such as an election
+    score        0  3.2  3.3  3.3  2.6  1.9  1.2  0.5    0
+
+    answered     +    -    -    +    -    -    -    -    +  ...    a slump that goes on, although some requests succeed
+    score        0  3.2  3.3  2.6  5.8  9.1 12.3 15.0 14.3
+
+The score has a cap, so a long outage takes no more answers to end than a short one. Once a failure follows an answer,
+the slump is *mixed*, and its cap is higher: a store that answers now and then must not end its slump with a few lucky
+requests. A slump that has reached its cap is *long*.
 
 Every failover makes slumps. Only their length tells whether the store is wrong (`liveness.py`).
 
@@ -42,7 +53,7 @@ Event = Mapping[str, Any]
 CHANCE = 1e-4  # A run has dozens of services, and a night has hundreds of runs.
 SUSPICIOUS_CHANCE = 1e-2  # enough for a closer look
 MAX_SAMPLE = 200  # Failures come in bursts, so more requests are no more evidence.
-MAX_USUAL_SHARE = 0.98
+MAX_USUAL_SHARE = 0.98  # The nearer to 1, the more answers it would take to make up for a stray failure.
 # A long outage must not take as long to make up for. Where answers and failures alternate, it takes more to tell.
 MAX_OUTAGE_SCORE = 3.3
 MAX_SCORE = 15.0
@@ -147,7 +158,9 @@ class Slump:
         if previous.period.start_ns == reply.period.start_ns and previous.error is None and reply.error is not None:
             self.is_mixed = True
         self.replies.append(reply)
+        # Laplace's rule of succession: a few requests, or none, give a share near one half.
         usual = min(MAX_USUAL_SHARE, (self.usual.answered + 1) / (self.usual.total + 2))
+        # The logarithm of P(reply | half of the usual share) / P(reply | the usual share)
         self.score += math.log(1 / 2) if reply.error is None else math.log((1 - usual / 2) / (1 - usual))
         if self.score > (limit := MAX_SCORE if self.is_mixed else MAX_OUTAGE_SCORE):
             self.score, self.is_long = limit, True
@@ -278,12 +291,18 @@ class SlumpDetector:
         share = Share.of(slump.replies)
         self._answered[service] += share.answered
         self._last_answers_ns[service] = reply.invoked_ns
+        # Stray failures are part of the usual share. Those of a real slump are not, or each would lower the standard.
         if slump.is_long and share.is_below(slump.usual, SUSPICIOUS_CHANCE):
             self.ended.append(slump)
         else:
             self._failed[service] += share.total - share.answered
 
     def _knows_usual_share(self, slump: Slump) -> bool:
+        """Returns False if the share must be presumed. The *baseline* has the requests before the first fault.
+
+        A share from after the first fault counts only if it is high, since the store may have been broken by then.
+        A short baseline counts if it already shows that the store answers less than is presumed.
+        """
         baseline, seen = self._baselines[slump.service], slump.seen
         return (
             baseline.total >= MIN_BASELINE
@@ -307,6 +326,10 @@ class SlumpDetector:
             streak.others = Share(after.answered - streak.before.answered, other_count)
 
     def _count_joint_answers(self, event: Event, attempts: Sequence[_Attempt], *, is_read: bool) -> None:
+        """Notes when all nodes of a role have served at the same time.
+
+        That each has served at some time would not do: the nodes of a store with standbys take turns as the leader.
+        """
         for index, (node, error, _) in enumerate(attempts):
             nodes = self._peers.get(node, ())
             if len(nodes) < 2 or Service(is_read, node=node) in self._jointly_served:
@@ -320,6 +343,7 @@ class SlumpDetector:
                     self._jointly_served.update(Service(is_read, node=each) for each in nodes)
 
     def _find_period(self, invoked_ns: int, completed_ns: int) -> CalmPeriod | None:
+        """Returns None unless the whole request lies in one calm period. Otherwise a fault may have failed it."""
         if (fact_count := len(self._log.faults.steps) + len(self._log.nodes.recorded_exits)) != self._facts_seen:
             self._facts_seen, self._periods = fact_count, list_calm_periods(self._log)
             self._period_starts_ns = [period.start_ns for period in self._periods]

@@ -1,4 +1,9 @@
-"""Repeats each final read that lacks an update, until it has the update or chance no longer explains the absence."""
+"""Repeats each final read that lacks an update, until it has the update or chance no longer explains the absence.
+
+A store whose reads are stale at random would otherwise be accused of a loss, or of divergence, whenever its last reads
+of a key happen to be stale. `checker/fate/doubts.py` decides how many reads it takes. The repeated reads are part of
+the history, so `check` sees the same evidence.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 Usually that takes the whole overtime. A standstill is *known* if an earlier run of the search has waited in vain for
 one with the same error (`harness/search/known_outages.py`). The wait is then *cut short* at the recovery timeout. Such
 a run cannot tell a slow recovery from none, so it proves no violation of liveness.
+
+With the default timeouts, the overtime is two minutes. A search would spend them in every run that meets the same
+livelock, and learn nothing new. A store that still serves something, or fails with another error, gets the whole wait.
+Errors are compared without their numbers.
 """
 
 from __future__ import annotations

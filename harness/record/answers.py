@@ -5,6 +5,9 @@ is taken". A redirect to a named node is an answer of the node that gave it, but
 
 Adapters need not mark conflicts. So any other rejection is a *possible conflict*, except of a blind write: it may
 mean "try again" or "the balance is too low" as well as "read only". It is no answer, but it accuses nobody.
+
+If only successes counted, contention would look like an outage. If every rejection counted, a store that rejects each
+cas with "read only" would look healthy. A *blind write* is an update that needs no particular state.
 """
 
 from __future__ import annotations

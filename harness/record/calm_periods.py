@@ -4,6 +4,17 @@ A fault is in force from its request until it has been undone, whether or not it
 One that changes the membership is undone only once that is confirmed, since the members are restored meanwhile.
 
 A node's exit also begins a new calm period, because the store then has to recover again.
+
+Liveness is judged only in these periods, since a correct store may refuse to serve under a fault. If an open port were
+the end of a fault, a node that hangs before it opens its port would keep its fault in force, and never be blamed.
+
+For example, one fault is in force from 10 s to 15 s, another from 12 s to 20 s, and a node exits at 30 s:
+
+| calm period | the time to recover counts from |
+|---|---|
+| 0 s to 10 s | 0 s |
+| 20 s to 30 s | 20 s |
+| 30 s to the end | 35 s, when the supervisor has restarted the node at the latest |
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ like. A frame that may be a *helper* is named together with its callers, down to
 
 A wrong guess then gives one bug a name for each caller, which hides nothing. A helper with an unsuspicious name is
 still taken for the site. `harness/campaigns/covered_crashes.py` notices that by comparing the crashes' *call paths*.
+
+A site that starts with "in" *identifies* its bug, so its mark needs no conditions. One that starts with "at" may stand
+for several bugs, as when a frame has no name, or may hide an inlined function. Its mark gets conditions. So whatever is
+in doubt says "at": a wrong "in" would let one mark cover other bugs under any fault.
 """
 
 from __future__ import annotations

@@ -1,4 +1,14 @@
-"""Tells from the lines after an error whether the process has outlived it, so that its exit has another cause."""
+"""Tells from the lines after an error whether the process has outlived it, so that its exit has another cause.
+
+A thread's panic or a handled traceback need not end a process. An exit that is named after such an error would be
+covered by that error's mark, whatever its real cause, and could lose its own excuse.
+
+*Routine* lines have a low level, such as INFO. A few of them prove nothing, since other threads log while a process
+ends. So a panic is outlived if six routine lines follow it, but not if five do, or if one of the six says "shutting
+down". Fewer are enough if the output then ends in another error.
+
+If an error only may have been outlived, the exit is named after it, but counts as not identified (`site.py`).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +19,7 @@ from itertools import dropwhile, islice
 from splitbrain.harness.nodes.crashes.last_words import has_low_level, list_notable_lines
 from splitbrain.harness.nodes.error_lines import NETWORK_ERROR, is_mild, looks_like_error
 
-MAX_LATE_LINES = 5  # Other threads may still log while a process ends.
+MAX_LATE_LINES = 5  # routine ones, from a process that is ending
 MAX_MESSAGE_LINES = 2
 STOPPING = re.compile(
     r"(?i)^(?!.*\b(connection|session|client|transaction)\b).*(exit|shut|stop|abort|terminat|closing)"
