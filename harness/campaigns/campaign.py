@@ -51,7 +51,7 @@ from splitbrain.harness.campaigns.known_failures import (
 )
 from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
-from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
+from splitbrain.harness.campaigns.output.writer import withdraw_campaign_outputs, write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.cluster import ClusterError
@@ -177,17 +177,19 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
     """
     try:
         write_campaign_outputs(report)
+        # Marking the campaign as ended is the very last step. If the process crashes before this step, the user can
+        # still resume the campaign by running its command again.
+        if report.ended and not fatal_error:
+            write_campaign_metadata(report.folder, replace(report.metadata, ended=True))
     except OSError as error:
         fatal_error = fatal_error or f"cannot write the campaign's results: {error.strerror or error}"
     if fatal_error:
         progress.print_message(fatal_error)
+        if report.outcome == Outcome.PASS:
+            withdraw_campaign_outputs(report)
         if report.outcome != Outcome.VIOLATION:
             raise ResultsWriteError(fatal_error)
         return replace(report, ended=False)
-    # Marking the campaign as ended is the very last step. If the process crashes before this step, the user can still
-    # resume the campaign by running its command again.
-    if report.ended:
-        write_campaign_metadata(report.folder, replace(report.metadata, ended=True))
     return report
 
 

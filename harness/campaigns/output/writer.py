@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary, GroupSummary
@@ -35,6 +38,15 @@ def write_campaign_outputs(report: CampaignReport) -> None:
         _write_summary_json(report, summary)
         write_atomically(folder.parent / NIGHTS_PAGE, render_nights_page(folder.parent))
     write_run_index_page(folder.parent)
+
+
+def withdraw_campaign_outputs(report: CampaignReport) -> None:
+    """Makes the files say that the campaign has not ended. They are removed first, which works on a full disk too."""
+    for name in ("junit.xml", "summary.md", "index.html", SUMMARY_FILE):
+        with contextlib.suppress(OSError):
+            (report.folder / name).unlink()
+    with contextlib.suppress(OSError):
+        write_campaign_outputs(replace(report, ended=False))
 
 
 def _summarize_night(report: CampaignReport, groups: list[GroupSummary], night: NightOverview) -> CampaignSummary:
