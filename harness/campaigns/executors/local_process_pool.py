@@ -241,6 +241,7 @@ def make_timed_out_job_result(job: Job, seconds: float) -> JobResult:
     """On real nodes this is an unexplained failure, since waiting for a store that hangs makes a run long."""
     reason = f"the process of this run was killed after {seconds:.0f} s, its time limit"
     record = make_result_for_unstarted_run(job.plan, reason)
+    record.wall_seconds = seconds
     if job.plan.cluster != "sim":
         record.findings = [Finding(Outcome.INFRASTRUCTURE, Check.LIVENESS, "time-limit", evidence=reason)]
     return _wrap_in_job_result(job, record)

@@ -10,6 +10,7 @@ in the same way.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
@@ -17,8 +18,10 @@ from xml.etree import ElementTree as ET
 from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import advise_on_unexplained
-from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.jobs import format_failures
+from splitbrain.harness.campaigns.matrix import Cell, has_chosen_workloads
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, are_unexplained
+from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
@@ -40,13 +43,14 @@ def render_junit(report: CampaignReport) -> str:
     """
     suite = ET.Element("testsuite")
     suite.extend(_generate_test_cases(report))
+    _number_equal_names(suite)
     attributes = {
         "name": report.metadata.campaign,
         "tests": str(len(suite)),
         "failures": str(len(suite.findall("*/failure"))),
         "errors": str(len(suite.findall("*/error"))),
         "skipped": str(len(suite.findall("*/skipped"))),
-        "time": f"{sum(float(case.get('time', 0)) for case in suite):.3f}",
+        "time": f"{report.duration_seconds:.3f}",
     }
     suite.attrib.update(attributes, timestamp=report.metadata.began.replace(" ", "T"))
     root = ET.Element("testsuites", attributes)
@@ -54,6 +58,16 @@ def render_junit(report: CampaignReport) -> str:
     ET.indent(root)
     text: str = ET.tostring(root, encoding="unicode")
     return f'<?xml version="1.0" encoding="utf-8"?>\n{text}\n'
+
+
+def _number_equal_names(suite: ET.Element) -> None:
+    """Regressions can have the same settings, and scenarios also the same seed."""
+    counts: Counter[tuple[str, str]] = Counter()
+    for case in suite:
+        key = case.attrib["classname"], case.attrib["name"]
+        counts[key] += 1
+        if counts[key] > 1:
+            case.attrib["name"] += f" ({counts[key]})"
 
 
 def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
@@ -65,10 +79,11 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
     has_skipped_matrix = report.has_skipped_matrix
     for cell in report.unrun_cells:
         case = _make_test_case(report, cell, "not run", 0)
+        message = f"not run: {cell.label}"
         if has_skipped_matrix:
-            _add_outcome_element(case, Outcome.INCONCLUSIVE, ["not run"], is_known=False)
+            _add_outcome_element(case, Outcome.INCONCLUSIVE, [message], is_known=False)
         else:
-            ET.SubElement(case, "skipped", message="not run")
+            ET.SubElement(case, "skipped", message=_sanitize_for_xml(message))
         yield case
     yield from _generate_test_case_for_missing_runs(report)
     for rise in report.rises:
@@ -107,11 +122,13 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
         command = record.command
         if record.run:
             command = format_command_to_repeat_run(cell.plan, Path(record.run), command, record.outcome)
-        lines = [*dict.fromkeys([*new_reasons, *record.reasons]), f"run: {record.run}", f"again: {command}"]
+        failures = format_failures(select_failures(record.findings))
+        reasons = dict.fromkeys([*new_reasons, *failures.values(), *record.reasons])
+        lines = [*reasons, f"run: {record.run}", f"again: {command}"]
         case = _make_test_case(report, cell, f"seed {record.seed}", record.wall_seconds)
         outcomes = [judge_failure(is_unexplained=sighting.failure.is_unexplained) for sighting in failing]
         # A known failure excuses its run, unless no run of the cell has tested anything.
-        is_known = bool(select_failures(record.findings)) and not failing and has_tested
+        is_known = bool(failures) and not failing and has_tested
         _add_outcome_element(case, worst_outcome(outcomes or [record.outcome]), lines, is_known=is_known)
         yield case
     for bucket in report.results.buckets.values():
@@ -135,14 +152,15 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     known_counts = [(name, count) for name, count in tally.failures.most_common() if name in known_signatures]
     # List new violations and errors before known failures. The first line becomes the test case's short message, so it
     # should say why the test case failed.
-    counts = [*new_counts, *tally.no_result_reasons.most_common(), *known_counts]
+    is_known = outcome == Outcome.PASS and bool(known_signatures)
+    counts = known_counts if is_known else [*new_counts, *tally.no_result_reasons.most_common(), *known_counts]
     lines = [f"{format_count(count, 'run')}: {description}" for description, count in counts]
     for bucket in report.results.buckets.values():
         if bucket.cell == cell_index and bucket.example.command:
             lines.append(f"again: {bucket.example.command}")
     seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
     case = _make_test_case(report, cell, seeds, tally.wall_seconds)
-    _add_outcome_element(case, outcome, lines, is_known=outcome == Outcome.PASS and bool(known_signatures))
+    _add_outcome_element(case, outcome, lines, is_known=is_known)
     return case
 
 
@@ -159,7 +177,9 @@ def _add_differences(report: CampaignReport, message: str, sightings: Collection
 def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: float) -> ET.Element:
     """Creates a JUnit test case, initially passing. `variant`, such as "seed 3", makes its name unique."""
     plan = cell.plan
-    name = f"{'+'.join(plan.workloads)} {'+'.join(plan.faults) or 'none'} {variant}"
+    name = f"{'+'.join(plan.faults) or 'none'} {variant}"
+    if _has_fixed_workloads(cell):
+        name = f"{'+'.join(plan.workloads)} {name}"
     name += format_non_default_settings_as_suffix(plan)
     if cell.regression:
         name += " regression"
@@ -169,13 +189,21 @@ def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: f
     )
 
 
+def _has_fixed_workloads(cell: Cell) -> bool:
+    """Otherwise the adapter or chaos chooses them for each run, and they would change a test's name between nights."""
+    plan = cell.plan
+    if CHAOS in plan.faults and not cell.scenario:
+        return plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields
+    return has_chosen_workloads(plan)
+
+
 def _add_outcome_element(case: ET.Element, outcome: Outcome, lines: Sequence[str], *, is_known: bool) -> None:
     """Adds a JUnit `skipped`, `failure` or `error` element to a test case that did not pass.
 
     `lines[0]` becomes the element's `message` attribute.
     """
     if is_known:
-        ET.SubElement(case, "skipped", message=_sanitize_for_xml(lines[0]))
+        ET.SubElement(case, "skipped", message=_sanitize_for_xml(f"known failure: {lines[0]}"))
     elif outcome != Outcome.PASS:
         tag = "failure" if outcome == Outcome.VIOLATION else "error"
         element = ET.SubElement(case, tag, type=str(outcome), message=_sanitize_for_xml(lines[0]))

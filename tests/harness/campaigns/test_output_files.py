@@ -75,7 +75,7 @@ def test_junit_test_cases_have_unique_names(tmp_path: Path) -> None:
     assert len(set(names)) == len(names) == 45
     assert ("names.local.current", "register kill seed 1") in names
     assert ("names.local.current", "register none seed 2, nodes 3") in names
-    assert ("names.sim.current", "register+append chaos seeds 1..4, block 2") in names
+    assert ("names.sim.current", "chaos seeds 1..4, block 2") in names
 
 
 def test_inconclusive_runs_are_junit_errors(tmp_path: Path) -> None:
