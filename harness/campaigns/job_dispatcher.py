@@ -209,7 +209,8 @@ class JobDispatcher:
 
     def _update_progress_bar(self) -> None:
         elapsed_seconds = self._elapsed_seconds
-        finished_jobs, planned_jobs = len(self._results.records), self._metadata.planned_jobs
+        dropped_jobs, dropped_seeds = self._scheduler.count_dropped_work()
+        finished_jobs, planned_jobs = len(self._results.records), self._metadata.planned_jobs - dropped_jobs
         total_seconds = self._metadata.budget_seconds
         remaining_seconds = self._scheduler.sum_remaining_budget_seconds()
         if not total_seconds and remaining_seconds:
@@ -217,7 +218,8 @@ class JobDispatcher:
             total_seconds = self._results.elapsed_seconds + remaining_seconds / parallel_jobs
         elif not total_seconds and finished_jobs:
             total_seconds = elapsed_seconds * planned_jobs / finished_jobs
-        status = f"{self._results.progress_text}, {format_count(self._results.violation_count, 'violation')}"
+        left_out = f" ({dropped_seeds:,} left out)" if dropped_seeds else ""
+        status = f"{self._results.progress_text}{left_out}, {format_count(self._results.violation_count, 'violation')}"
         self._progress.update_progress(elapsed_seconds, max(elapsed_seconds, total_seconds), status)
 
     @property

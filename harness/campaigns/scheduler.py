@@ -70,6 +70,16 @@ class Scheduler:
         """Returns the indexes of the configurations that would go on without their limit on violations."""
         return [i for i in range(len(self._cells)) if self._has_jobs_left(i) and self._has_enough_violations(i)]
 
+    def count_dropped_work(self) -> tuple[int, int]:
+        """Returns how many planned jobs and seeds the stopped configurations will never start."""
+        jobs = seeds = 0
+        for index in self.find_stopped_cells():
+            cell = self._cells[index]
+            if not cell.unlimited:
+                jobs += cell.job_count - len(self._assigned_job_numbers[index])
+                seeds += self._count_untried_seeds_of_cell(index)
+        return jobs, seeds
+
     def find_missing_clusters(self, lacks_cluster: Callable[[str], bool]) -> tuple[str, ...]:
         """Returns the types of cluster that the remaining jobs need, but that no worker can run."""
         clusters = dict.fromkeys(self._cells[index].plan.cluster for index in self.find_unfinished_cells())
@@ -124,11 +134,11 @@ class Scheduler:
 
     def count_untried_seeds(self) -> int:
         """Counts the requested seeds that were never started, ignoring configurations with unlimited seeds."""
-        return sum(
-            max(0, cell.count - sum(len(cell.select_seeds_of_job(number)) for number in job_numbers))
-            for cell, job_numbers in zip(self._cells, self._assigned_job_numbers, strict=True)
-            if not cell.unlimited
-        )
+        return sum(self._count_untried_seeds_of_cell(i) for i, cell in enumerate(self._cells) if not cell.unlimited)
+
+    def _count_untried_seeds_of_cell(self, index: int) -> int:
+        cell, job_numbers = self._cells[index], self._assigned_job_numbers[index]
+        return max(0, cell.count - sum(len(cell.select_seeds_of_job(number)) for number in job_numbers))
 
 
 def make_job_for_test_matrix_cell(

@@ -93,12 +93,12 @@ def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary
 def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
     """Returns report lines on what the campaign did and did not test, so that users know how much a pass proves."""
     results = report.results
-    lines = []
+    lines = [f"Not run: {stop}." for stop in report.early_stops]
     if not report.ended:
         lines.append("The campaign has not ended. If it was stopped, the same command continues it.")
     elif report.untried_seeds:
-        lines.append(f"Not run: {format_count(report.untried_seeds, 'seed')} of the file.")
-    lines += (f"Not run: {stop}." for stop in report.early_stops)
+        seeds = f"{format_count(report.untried_seeds, 'seed')} of the file"
+        lines.append(f"In all, {seeds} did not run." if report.early_stops else f"Not run: {seeds}.")
     if report.missing_clusters:
         lines.append(f"No worker could run these clusters: {join_with_and(report.missing_clusters)}.")
     if tolerated := sum(report.tolerated_runs.values()):

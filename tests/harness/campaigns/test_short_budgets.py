@@ -12,6 +12,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.output.markdown import format_configuration_table_rows
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
     INTERRUPTION,
@@ -134,6 +135,31 @@ def test_combination_with_enough_violations_is_named_after_others_spent_the_budg
     assert [tally.run_count for tally in report.results.tallies] == [5, 1]
     (line,) = report.not_run
     assert re.fullmatch("further runs of .*pause.*: violations reached enough = 1", line)
+
+
+@pytest.mark.parametrize(
+    "enough, status, total_seconds", [(1, "4 of 10 runs (4 left out), ", 90), (0, "9 of 10 runs, ", 150)]
+)
+def test_progress_does_not_wait_for_runs_that_were_left_out(
+    tmp_path, runs_take_15_seconds, enough, status, total_seconds
+):
+    campaign = Campaign("x", (Matrix(seeds="1..5", faults=("kill", "pause"), enough=enough),))
+    runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if "pause" in plan.faults else None)
+    with patch.object(SilentProgress, "update_progress") as update:
+        run_fake_campaign(tmp_path, runner, campaign)
+    assert {call.args[1] for call in update.call_args_list if call.args[2].startswith(status)} == {total_seconds}
+
+
+@pytest.mark.parametrize(
+    "limit, line",
+    [({"stop_after": 1}, "In all, 4 seeds of the file did not run."), ({"runs": 1}, "Not run: 4 seeds of the file.")],
+)
+def test_summary_does_not_present_the_seeds_of_an_early_stop_as_a_further_omission(tmp_path, limit, line):
+    campaign = Campaign("x", (Matrix(seeds="1..5"),), **limit)
+    report = run_fake_campaign(tmp_path, FakeRunner(lambda _: STALE_FOLLOWER_READ), campaign)
+    summary = (report.folder / "summary.md").read_text()
+    assert line in summary
+    assert summary.count("Not run: ") == 1
 
 
 def resume_after_last_run(folder, runner, *campaigns):
