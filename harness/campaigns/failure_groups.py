@@ -116,7 +116,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
 
     @property
     def remarks(self) -> list[str]:
-        evidence = [line for line in self.evidence if line not in self.cause]
+        evidence = [line for line in self.evidence if not self._is_stated_by_cause(line)]
         words = [f"last words: {each}" for each in self.last_words[:MAX_LAST_WORDS]]
         if len(self.last_words) > MAX_LAST_WORDS:
             words.append(f"{len(self.last_words) - MAX_LAST_WORDS} more last words are in `triage --json`")
@@ -125,6 +125,11 @@ class GroupSummary(msgspec.Struct, frozen=True):
         is_open = self.is_unexplained and self.status in {GroupStatus.NEW, GroupStatus.BACK}
         advice = [advise_on_unexplained(self.id)] if is_open else []
         return [*advice, *self.differences, *evidence, *words, *(f"warning: {warning}" for warning in self.warnings)]
+
+    def _is_stated_by_cause(self, evidence: str) -> bool:
+        """The counts after the colon may differ, since an experiment and the nights do not weigh the same runs."""
+        need, colon, _ = evidence.rpartition(": ")
+        return (need + colon or evidence) in self.cause
 
     @property
     def title(self) -> str:

@@ -178,3 +178,16 @@ def test_resuming_removes_half_written_files(tmp_path: Path) -> None:
     (report.folder / "summary.md.c5f9.new").touch()
     run_fake_campaign(tmp_path, FakeRunner())
     assert not list(report.folder.glob("*.new"))
+
+
+@pytest.mark.parametrize(
+    "evidence, is_remark",
+    [
+        ("needs a kill: 9 of 30 runs with, 0 of 8 without", False),
+        ("needs a kill -9: 9 of 30 runs with, 0 of 8 without", True),
+    ],
+)
+def test_cause_is_not_repeated_with_other_counts(tmp_path: Path, evidence: str, *, is_remark: bool) -> None:
+    (group,) = summarize_failure_groups(run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]))
+    group = replace(group, cause="needs a kill: 4 of 4 runs with, 0 of 3 without", evidence=[evidence])
+    assert group.remarks == [evidence] * is_remark
