@@ -14,6 +14,10 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 # A name in backticks, such as `snap/*.snap`, that can hold no HTML, link or table cell.
 QUOTED_NAME = re.compile(r"(?<![^\s(])(`[\w./* -]+`)(?![\w`])")
+# GitHub links `#12` to an issue and notifies `@name`, even after a backslash. It does neither in inline code.
+GITHUB_REFERENCES = re.compile(
+    r"((?:(?<![\w/.-])[\w.-]+/[\w.-]+#\d+|(?<!\w)#\d+|(?<!\w)@[A-Za-z0-9][\w-]*(?:/[\w-]+)?)(?:#\d+)*\b)"
+)
 
 # GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both forms.
 # It also finds `##\[error]`, because the `rich` library removes the backslash when it prints the text.
@@ -48,13 +52,20 @@ def _hex_escape_last_character(match: re.Match[str]) -> str:
 
 def escape_markdown(text: str) -> str:
     """Returns untrusted text as one line that Markdown shows literally, without HTML, links or table cells."""
-    return MARKDOWN_MARKUP.sub(r"\\\g<0>", _collapse_to_one_line(text))
+    return _escape_markup(_collapse_to_one_line(text))
 
 
 def escape_markdown_prose(text: str) -> str:
     """Like `escape_markdown`, but plain names in backticks stay code."""
     parts = QUOTED_NAME.split(_collapse_to_one_line(text))
+    parts[::2] = map(_escape_markup, parts[::2])
+    return "".join(parts)
+
+
+def _escape_markup(text: str) -> str:
+    parts = GITHUB_REFERENCES.split(text)
     parts[::2] = [MARKDOWN_MARKUP.sub(r"\\\g<0>", part) for part in parts[::2]]
+    parts[1::2] = [f"`{reference}`" for reference in parts[1::2]]
     return "".join(parts)
 
 

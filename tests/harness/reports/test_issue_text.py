@@ -16,6 +16,7 @@ from tests.support.harness.scripted_run import ScriptedRun
     "text, markdown",
     [
         ("creating `snap/*.snap` (`wal`), *", r"creating `snap/*.snap` (`wal`), \*"),
+        ("`wal` of @ann, see #12", "`wal` of `@ann`, see `#12`"),
         ("`<b>` ``a` `b`` \\`c`", r"\`\<b>\` \`\`a\` \`b\`\` \\\`c\`"),
     ],
 )

@@ -29,6 +29,9 @@ def test_count_accepts_an_irregular_plural() -> None:
         ("<img src=x> &lt; a|b", r"\<img src=x> \&lt; a\|b"),
         ("*a* `b` _c_ d_e ~f~", r"\*a\* \`b\` \_c\_ d_e \~f\~"),
         ("[1, 2] [x](http://x.test)", r"[1, 2] [x\](http://x.test)"),
+        ("Fix #12 (org/kv#3), thanks @ann-b and @org/team", "Fix `#12` (`org/kv#3`), thanks `@ann-b` and `@org/team`"),
+        ("#1#2 `#3` \\@a", r"`#1#2` \``#3`\` \\`@a`"),
+        ("term # falls, a@b.test, http://x.test/a/b#12", "term # falls, a@b.test, http://x.test/a/b#12"),
         ("two\nlines and \x1b[31m", r"two lines and \\x1b[31m"),
     ],
 )
