@@ -71,6 +71,10 @@ RECOVERY_KEYWORDS = re.compile(
 # Matches a log line that starts a new message: it contains a word and is not indented. An indented line, as in a stack
 # trace, only continues the previous message.
 MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
+# What runtimes print before and after the frames of a stack. It says nothing without them.
+STACK_BOUNDARY = re.compile(
+    r"[Ss]tack backtrace:$|note: .*`RUST_BACKTRACE=|Traceback \(most recent call last\):$|goroutine \d+ .*\]:$"
+)
 TEMPLATE_WORD = re.compile(r"\b[^\W\d]{2,}\b")
 TIMESTAMP = re.compile(r"\d{4}[-/]\d\d[-/]\d\dT?|\d+:\d\d:\d\d\S*|\d+(\.\d+){3}(:\d+)?|^\w?\d+[: ]")
 FILE_OR_NUMBER = re.compile(r"[\w.-]*\d\d[\w-]*|[\w-]{2,}\.[a-z]{2,}\b")
@@ -253,7 +257,7 @@ def _read_messages(run: RunFiles) -> list[LogLine]:
         report_ends_ns: dict[str, int] = {}  # by file
         for clock_ns, file, raw in read_timestamped_lines(run.folder / "nodes" / node, 0, until_ns):
             text = _flatten_json_log_line(ANSI_COLOUR_CODE.sub("", raw))
-            if MESSAGE_LINE.match(text) and clock_ns >= report_ends_ns.get(file, 0):
+            if MESSAGE_LINE.match(text) and not STACK_BOUNDARY.match(text) and clock_ns >= report_ends_ns.get(file, 0):
                 lines.append(LogLine(clock_ns - offset_ns, node, file, text))
                 if _is_crash_message(text) and not text.endswith(":"):  # After a colon, the message continues.
                     report_ends_ns[file] = clock_ns + CRASH_REPORT_NS

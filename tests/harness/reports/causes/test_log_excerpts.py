@@ -52,3 +52,19 @@ def test_rare_lines_beat_an_election_even_if_other_episodes_had_them(quote):
     election = ["stepping down", "entering leader state", "became follower at term 3"]
     lines = [(seconds, text) for seconds, texts in ((2, rare), (5, election + rare), (8, rare)) for text in texts]
     assert quote(lines) == rare
+
+
+@pytest.mark.parametrize(
+    "line, is_quoted",
+    [
+        ("stack backtrace:", False),
+        ("note: Some details are omitted, run with `RUST_BACKTRACE=full` for a verbose backtrace.", False),
+        ("note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace", False),
+        ("Traceback (most recent call last):", False),
+        ("goroutine 7 [running]:", False),
+        ("could not write the stack backtrace: disk full", True),
+    ],
+)
+def test_lines_that_only_frame_a_stack_are_not_quoted(quote, line, is_quoted):
+    panic = ["thread 'main' panicked at store.rs:9:45:", "index out of bounds"]
+    assert quote([(5, text) for text in (*panic, line)]) == panic + [line] * is_quoted
