@@ -45,7 +45,7 @@ REASON_TEMPLATES: dict[str, str] = {
     Check.UNDECIDED: "the checker could not decide {subject}: {evidence}",
     Check.EVENTS: "events of {node} may be missing, since they were not read in time: {evidence}",
     Check.HEAL: "{subject} could not be ended: {evidence}",
-    Check.PASS_CRITERION: "not earned: {subject}: {evidence}",
+    Check.PASS_CRITERION: "not tested enough: {subject}: {evidence}",
     Check.INTERRUPTED: INTERRUPTED_MESSAGE,
     Check.STOPPED: "stopped before the end, at the first violation",
     Check.ENDED: "the run ended early",

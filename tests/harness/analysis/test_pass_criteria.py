@@ -123,7 +123,7 @@ def test_run_without_successful_operations_is_inconclusive() -> None:
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
     assert "register write operations answered before the faults: required at least 5, observed 0" in reasons
-    assert "not earned: append operations answered before the faults" in reasons
+    assert "not tested enough: append operations answered before the faults" in reasons
 
 
 def fail_writes(log, error, since, until):
@@ -164,7 +164,7 @@ def test_every_kind_of_operation_must_succeed_under_faults(kind: tuple[str, str]
     ]
     outcome, reasons = decide_outcome(log)
     assert outcome == "inconclusive"
-    assert f"not earned: {' '.join(dict.fromkeys(kind))} operations answered under faults" in reasons
+    assert f"not tested enough: {' '.join(dict.fromkeys(kind))} operations answered under faults" in reasons
 
 
 def test_failed_operations_do_not_count_as_successes_under_faults() -> None:
@@ -403,7 +403,7 @@ def test_without_baseline_each_workload_needs_one_success() -> None:
     log.operations.completions = log.operations.completions[::2]
     assert decide_outcome(log) == (
         "inconclusive",
-        "not earned: append operations answered: required at least 1, observed 0",
+        "not tested enough: append operations answered: required at least 1, observed 0",
     )
 
 
@@ -414,7 +414,7 @@ def test_without_baseline_one_fault_must_take_effect_and_all_must_heal() -> None
     message = "linearizable; every fault recovered, and every coverage requirement was met"
     assert decide_outcome(log) == ("pass", message)
     log.faults.steps = [step for step in log.faults.steps if step.phase != "bitten"]
-    message = "not earned: faults that took effect: required at least 1, observed 0; use another --seed"
+    message = "not tested enough: faults that took effect: required at least 1, observed 0; use another --seed"
     assert decide_outcome(log) == ("inconclusive", message)
     log = make_log_without_baseline()
     log.faults.steps = [step for step in log.faults.steps if (step.fault, step.phase) != (first, "heal-shown")]

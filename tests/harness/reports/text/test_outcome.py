@@ -44,7 +44,7 @@ def test_root_cause_comes_before_the_anomaly_that_clients_observed(tmp_path: Pat
     sentences = explain_outcome(run)
     assert sentences[0] == "n3 starts with a log up to index 1775, and had told that its disk has index 1826."
     assert sentences[1].startswith("Read by process ")
-    assert format_secondary_findings(run) == [consequence, unmet_criterion]
+    assert format_secondary_findings(run) == [consequence, unmet_criterion.replace("not earned", "not tested enough")]
     assert find_violated_rule(run.findings) == RULE_DESCRIPTIONS["promise-kept"]
 
     update_json_file(folder / "run.json", reasons=[consequence, root_cause], explanation=None)
