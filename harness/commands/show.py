@@ -126,9 +126,8 @@ def _print_counterexample(rows: list[CounterexampleRow]) -> None:
     time_column = Column("at, s", justify="right")
     table = Table(time_column, "client", "operation", "result", "node", box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for row in rows[-MAX_PRINTED_OPERATIONS:]:
-        cells = [
-            escape(cell) for cell in (f"{row.start_ms / 1000:.4f}", row.process, row.operation, row.result, row.node)
-        ]
+        client = row.process if row.client is None else row.sender.removeprefix("client ")
+        cells = [escape(cell) for cell in (f"{row.start_ms / 1000:.4f}", client, row.operation, row.result, row.node)]
         if row.impossible or row.conflicting:
             cells = [f"[bold red]{cell}[/]" for cell in cells]
         table.add_row(*cells)

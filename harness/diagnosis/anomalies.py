@@ -109,7 +109,7 @@ _OF_ANY_WORKLOAD = (
     ),
     AnomalyType(
         rules.NO_ORDER,
-        "responses that fit no valid order",
+        "responses that contradict each other in every order of the operations",
         sign_of=_IGNORED_CAS,
         may_be=_DAMAGE,
         follows_from=(*_MISSING_REVISION, *EXTRA_UPDATES),

@@ -55,6 +55,12 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
     # In a dependency cycle of transactions, this explains why the transaction must precede the next one.
     ordering_reason: str = msgspec.field(name="why", default="")
     conflicting: bool = False  # one of two responses, either of which may be the wrong one
+    # The client's number, if it differs from `process`. A client gets a new process after each unknown outcome.
+    client: int | None = None
+
+    @property
+    def sender(self) -> str:
+        return f"process {self.process}" if self.client is None else f"client {self.client} as process {self.process}"
 
 
 class ContextFact(msgspec.Struct, frozen=True):
@@ -261,9 +267,11 @@ def _build_cycle_row(number: int, transaction: RecordedOperation, ordering_reaso
 
 
 def _build_operation_row(operation: RecordedOperation, states: str, *, is_impossible: bool) -> CounterexampleRow:
+    worker, process = operation.invocation.worker, str(operation.invocation.process)
     return CounterexampleRow(
         index=operation.invocation.i,
-        process=str(operation.invocation.process),
+        process=process,
+        client=worker if worker >= 0 and str(worker) != process else None,
         operation=format_request(operation, 90),
         result=_format_completion(operation),
         type=operation.type,

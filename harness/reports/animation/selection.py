@@ -347,7 +347,9 @@ def _query_all_updates(run: RunFiles, labels: EntryLabels) -> ChapterQuery | Non
         return None
     client_events = []
     for update in updates:
-        client_events += _build_request_and_response_events(update, f"client {update.invocation.process}")
+        invocation = update.invocation
+        client = invocation.worker if invocation.worker >= 0 else invocation.process
+        client_events += _build_request_and_response_events(update, f"client {client}")
 
     def is_client_event_or_leader_write(event: VisualiserEvent, tracker: ClusterStateTracker) -> bool:
         if event in client_events:

@@ -33,7 +33,6 @@ from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.secrets.references import list_needed_variables
-from splitbrain.harness.util.text import join_with_and
 
 MAX_LINE_LENGTH = 300
 MAX_PROOF_LINES = 3
@@ -133,7 +132,7 @@ def _explain_wider_role(primary: Finding) -> list[str]:
     if not primary.part or primary.role not in EXPLAINED_ROLES.get(primary.part, ()):
         return []
     signature = compute_finding_signature(primary)
-    return [f"{describe_failure_signature(signature)}, so the signature of both is {signature}"]
+    return [f"{describe_failure_signature(signature)}; one bug can cause both reads, so both count as {signature}"]
 
 
 def _list_other_violations(run: RunFiles, primary: Finding) -> list[str]:
@@ -153,14 +152,18 @@ def _summarize_symptoms(run: RunFiles) -> list[str]:
     """Returns at most one line, with the kinds of violation that only the symptoms have."""
     reported = {_name_kind(finding) for finding in run.findings if finding.is_store_failure}
     kinds = dict.fromkeys(map(_name_kind, sort_root_causes_first(run.symptoms)))
-    names = [kind for kind in kinds if kind not in reported]
+    names = [_describe_kind(kind) for kind in kinds if kind not in reported]
     if len(names) > MAX_SYMPTOMS:
-        names[MAX_SYMPTOMS - 1 :] = [f"{len(names) - MAX_SYMPTOMS + 1} more"]
-    return [f"presumably effects of the above (see run.json): {join_with_and(names)}"] if names else []
+        names[MAX_SYMPTOMS - 1 :] = [f"{len(names) - MAX_SYMPTOMS + 1} more, in run.json"]
+    return [f"probably caused by the same bug: {'; '.join(names)}"] if names else []
 
 
 def _name_kind(finding: Finding) -> str:
     return get_anomaly_type(finding.rule).canonical_name if finding.check == Check.HISTORY else finding.check
+
+
+def _describe_kind(kind: str) -> str:
+    return "a node broke an invariant" if kind == Check.INVARIANT else describe_failure_signature(kind)
 
 
 def _list_cautions(run: RunFiles) -> list[str]:

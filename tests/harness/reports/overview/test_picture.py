@@ -152,7 +152,10 @@ def test_overview_fits_the_first_screen(browser: Browser, tmp_path: Path) -> Non
     "part, lines",
     [
         ("deposed-leader", []),
-        ("follower", ["a stale read at a follower, so the signature of both is stale-read/follower"]),
+        (
+            "follower",
+            ["a stale read at a follower; one bug can cause both reads, so both count as stale-read/follower"],
+        ),
     ],
 )
 def test_overview_says_why_the_signature_has_another_role_than_the_example(tmp_path, part, lines):

@@ -2,10 +2,16 @@
 
 import json
 
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.commands.show import _print_counterexample
+from splitbrain.harness.reports.animation.selection import _query_all_updates
+from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.overview.responses import describe_response
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.run_report import render_report
+from splitbrain.harness.reports.run_report import render_report, write_counterexample
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.reports.text.sentences import split_explanation_into_short_lines
 from splitbrain.harness.util.units import SECOND
@@ -107,7 +113,9 @@ def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
     run.metadata["symptoms"] = [{**common, "rule": rule} for rule in ("lost-write", "wrong-entry", "wrong-entry")]
     verdict = {"workload": "ordered", "verdict": "invalid", "reason": "It listed b.", "per_key": []}
     (run.folder / "checks" / "ordered.json").write_text(json.dumps(verdict))
-    assert build_overview(run).other_violations == ["presumably effects of the above (see run.json): wrong-entry"]
+    assert build_overview(run).other_violations == [
+        "probably caused by the same bug: a response had an entry that the key did not have then (wrong-entry)"
+    ]
     explained, _, other = render_report(run.folder).partition("<b>ordered</b>")
     row = other.partition("</tr>")[0]
     assert "as explained above" in explained
@@ -145,3 +153,37 @@ def test_further_crash_is_named_with_its_error(tmp_path):
         for error in ("bad index", "torn log")
     ]
     assert build_overview(run).other_violations == ["safety: exit: n1 exited unexpectedly: torn log"]
+
+
+@pytest.mark.parametrize(
+    "process, in_terminal, in_files", [(49, "9 as process 49", "client 9 as process 49"), (9, "9", "process 9")]
+)
+def test_client_with_a_new_process_number_is_shown_with_both(tmp_path, capsys, process, in_terminal, in_files):
+    folder = write_black_box_run(tmp_path, STALE_READ_AT_N1)
+    events = [json.loads(line) for line in (folder / "history.jsonl").read_text().splitlines()]
+    wrong = read_run(folder).invalid_verdict["first_impossible"]["process"]
+    for event in events:
+        if event["process"] == wrong:
+            event.update(process=process, worker=9)
+    (folder / "history.jsonl").write_text("".join(f"{json.dumps(event)}\n" for event in events))
+    verdict = folder / "checks/mine.json"
+    verdict.write_text(verdict.read_text().replace(f'"process": {wrong},', f'"process": {process},'))
+
+    _print_counterexample(build_counterexample_table_rows(read_run(folder)))
+    assert f"  {in_terminal}  " in capsys.readouterr().out
+    assert f"| {in_files} |" in (write_counterexample(folder) / "explain.md").read_text()
+    assert f"<td>{in_files}</td>" in render_report(folder)
+
+
+def test_animation_numbers_clients_as_the_timeline_does(tmp_path):
+    run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
+    for operation in run.operations:
+        operation.invocation = replace(operation.invocation, process=49, worker=9)
+    assert "Client 9 asks" in str(_query_all_updates(run, {}).extra_events[0])
+
+
+def test_order_that_cannot_exist_is_explained_beside_its_signature():
+    assert (
+        describe_failure_signature("no-order")
+        == "responses that contradict each other in every order of the operations"
+    )
