@@ -260,17 +260,18 @@ def _has_risen(usual: UsualRate, now: UsualRate) -> bool:
     10 %. So it has risen. With 45 failures it is at least 38.3 %, which is not enough.
     """
     # A longer run may fail more often, but a shorter one need not fail less.
-    factor = RISE_FACTOR * max(1, now.seconds / usual.seconds)
+    tries = RISE_FACTOR * max(1, now.seconds / usual.seconds)
     lowest_rate = _find_lower_bound(now.failed, now.runs)
 
-    # A run gets `factor` tries to fail. A plain multiple of the bound would hide every rise after a short night: for
+    # A run gets that many tries to fail. A plain multiple of the bound would hide every rise after a short night: for
     # 2 failures in 10 runs the bound is 45 %, and three times that is out of reach. Three tries give 83 %.
     lowest_usual_pass_rate = _find_lower_bound(usual.runs - usual.failed, usual.runs)
-    highest_allowed_rate = 1 - math.pow(lowest_usual_pass_rate, factor)
+    highest_allowed_rate = 1 - math.pow(lowest_usual_pass_rate, tries)
     is_beyond_chance = lowest_rate > highest_allowed_rate
 
     # For a frequent failure, three tries give much less than three times its rate. So that is required as well.
-    exceeds_factor = lowest_rate * usual.runs > factor * usual.failed
+    # The length stays out of this: with it, a failure in a fifth of the runs could not rise in runs twice as long.
+    exceeds_factor = lowest_rate * usual.runs > RISE_FACTOR * usual.failed
     return is_beyond_chance and exceeds_factor
 
 

@@ -86,6 +86,13 @@ def test_longer_runs_and_other_steering_are_no_rise(tmp_path, first, second):
     assert (report.outcome, read_group(report)["warnings"]) == ("pass", [])
 
 
+@pytest.mark.parametrize("failed, outcome", [(22, "pass"), (60, "violation")])
+def test_runs_of_twice_the_length_can_still_show_a_rise(tmp_path, failed, outcome):
+    run_night(tmp_path, [STALE] * 12, 60, time=30)
+    mark(tmp_path)
+    assert run_night(tmp_path, [STALE] * failed, 60, time=60).outcome == outcome
+
+
 def test_avoidance_hides_no_rise(tmp_path):
     run_night(tmp_path, [STALE])
     mark(tmp_path)
