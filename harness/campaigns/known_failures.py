@@ -272,7 +272,7 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
         raise UsageError(f"cannot read the list of known failures {path}: {error.strerror}") from error
     except (msgspec.DecodeError, RecursionError) as error:
         rule = (
-            "this version reads the formats 1 to 3"
+            f"this version reads the formats 1 to {max(MarkFormat)}"
             if ".format`" in str(error)
             else 'the status must be "known" or "fixed"'
         )
