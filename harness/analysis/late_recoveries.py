@@ -29,8 +29,8 @@ from splitbrain.harness.analysis.slowdowns import (
     discount_machine,
     doubt_delay,
     explain_delay,
-    has_stalled,
     measure_idle_ns,
+    measure_stall_ns,
 )
 from splitbrain.harness.analysis.slumps import (
     CHANCE,
@@ -129,7 +129,7 @@ def _add_excuse(log: RunLog, delay: Delay) -> Delay:
         return delay._replace(doubt=delay.doubt or doubt_delay(log, *period, log.max_outage_ns))
     # A busy machine slows down only a node that is working. One that sleeps would have been late on any machine.
     idle_ns = min((measure_idle_ns(log, node, *period) for node in delay.starting_nodes), default=0)
-    if idle_ns > log.max_outage_ns and not has_stalled(log):
+    if idle_ns > log.max_outage_ns and not measure_stall_ns(log, *period):
         return delay._replace(doubt=f"{excuse}, although the store was idle for {idle_ns / SECOND:.0f} s of that time")
     return delay._replace(excuse=excuse)
 

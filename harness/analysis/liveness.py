@@ -45,7 +45,7 @@ from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_A
 from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
 from splitbrain.harness.analysis.late_recoveries import Delay, list_late_recoveries, list_unconfirmed_recoveries
 from splitbrain.harness.analysis.logged_errors import list_errors_of_unresponsive_nodes
-from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
+from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled, measure_stall_ns
 from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES, find_causes
 from splitbrain.harness.analysis.slumps import (
     KeyStreak,
@@ -155,7 +155,8 @@ def _is_set_aside(log: RunLog, start_ns: int) -> bool:
     """Returns whether a failure that has lasted from `start_ns` to the end says nothing about the store."""
     if any(step.phase == FaultPhase.HEAL_FAILED for step in log.faults.steps):
         return True
-    return has_stalled(log) and explain_delay(log, start_ns, log.last_completion_ns, log.max_outage_ns) is not None
+    period = start_ns, log.last_completion_ns
+    return measure_stall_ns(log, *period) > 0 and explain_delay(log, *period, log.max_outage_ns) is not None
 
 
 def _describe_end(log: RunLog) -> str:

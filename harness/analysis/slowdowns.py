@@ -13,8 +13,8 @@ correct store. For example, a store takes 40 s to recover, and 20 s are allowed:
 | 3 | 2.5 | 1 | is in doubt, and so is an unexplained failure at most |
 | 1 | 0.5 | 1 | counts against the store |
 
-A *stall* is a time in which Splitbrain itself did not get to run. Only the length of the run's worst stall is used, and
-not its time. A stall of 3 s adds 12 s to the allowed time.
+A *stall* is a time in which Splitbrain itself did not get to run. One of 3 s adds 12 s to the allowed time, unless it
+ended more than 12 s before that time began. Any other stall in the run is only a doubt.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from itertools import pairwise
 from statistics import fmean
 
 from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import MIN_STALL_NS
 from splitbrain.harness.util.units import SECOND
 
-MAX_HARNESS_STALL_NS = 2 * SECOND
 STALL_REACH = 4  # A stall may delay a store by more than its own length, as when it causes an election.
 BUSY_SLOWDOWN = 1.5
 MIN_LOAD_RISE = 1.2
@@ -34,7 +34,19 @@ MAX_IDLE_SHARE = 0.1
 
 
 def has_stalled(log: RunLog) -> bool:
-    return log.machine.worst_stall_ns >= MAX_HARNESS_STALL_NS
+    return log.machine.worst_stall_ns >= MIN_STALL_NS
+
+
+def measure_stall_ns(log: RunLog, start_ns: int, end_ns: int) -> int:
+    """Returns the length of the worst stall that reaches into that time, or 0."""
+    if not log.machine.stalls:  # Release 1.2 did not record when it was.
+        return log.machine.worst_stall_ns if has_stalled(log) else 0
+    lengths_ns = [
+        until_ns - from_ns
+        for from_ns, until_ns in log.machine.stalls
+        if from_ns <= end_ns and start_ns <= until_ns + STALL_REACH * (until_ns - from_ns)
+    ]
+    return max(lengths_ns, default=0)
 
 
 def has_been_busy(log: RunLog) -> bool:
@@ -57,8 +69,8 @@ def _measure_whole_load(log: RunLog, start_ns: int, end_ns: int) -> float:
 
 def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str | None:
     """Returns how the machine explains that something took from `start_ns` to `end_ns`, and not `allowed_ns`."""
-    stall_ns, slowdown = log.machine.worst_stall_ns, measure_slowdown(log, start_ns, end_ns)
-    if has_stalled(log) and end_ns - start_ns <= allowed_ns * slowdown + STALL_REACH * stall_ns:
+    stall_ns, slowdown = measure_stall_ns(log, start_ns, end_ns), measure_slowdown(log, start_ns, end_ns)
+    if stall_ns and end_ns - start_ns <= allowed_ns * slowdown + STALL_REACH * stall_ns:
         return f"this machine stalled for {stall_ns / SECOND:.0f} s"
     if slowdown > 1 and end_ns - start_ns <= allowed_ns * slowdown:
         return _describe_load(slowdown)
@@ -73,7 +85,7 @@ def doubt_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str
 
 def discount_machine(log: RunLog, start_ns: int, end_ns: int, length_ns: int) -> float:
     """Returns what `length_ns` of that time were worth on an idle machine."""
-    stall_ns = STALL_REACH * log.machine.worst_stall_ns if has_stalled(log) else 0
+    stall_ns = STALL_REACH * measure_stall_ns(log, start_ns, end_ns)
     return max(0, length_ns - stall_ns) / measure_slowdown(log, start_ns, end_ns)
 
 

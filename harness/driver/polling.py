@@ -7,6 +7,7 @@ from splitbrain.harness.driver.fault_injection import record_fault_phase_change
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.node_events import handle_node_event
 from splitbrain.harness.driver.operations import handle_completion
+from splitbrain.harness.record.subjects import MIN_STALL_NS
 from splitbrain.harness.util.units import MILLISECOND
 
 LOAD_SAMPLE_INTERVAL_NS = 500 * MILLISECOND
@@ -32,7 +33,10 @@ def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
                     loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
     # Record how far the poll overshot its deadline. A long delay means that the harness itself was stalled, so the
     # store should not be blamed for operations that timed out.
-    loop.log.machine.worst_stall_ns = max(loop.log.machine.worst_stall_ns, loop.cluster.now() - deadline_ns)
+    machine, stall_ns = loop.log.machine, loop.cluster.now() - deadline_ns
+    machine.worst_stall_ns = max(machine.worst_stall_ns, stall_ns)
+    if stall_ns >= MIN_STALL_NS:
+        machine.stalls.append((deadline_ns - loop.start_ns, deadline_ns - loop.start_ns + stall_ns))
 
 
 def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_INTERVAL_NS) -> None:

@@ -24,6 +24,7 @@ from splitbrain.harness.holds.place_coverage import PlaceCounts
 from splitbrain.harness.holds.places import Place
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.record.client_errors import FailedOperation
+from splitbrain.harness.util.units import SECOND
 
 
 class RecordedExit(msgspec.Struct):
@@ -171,6 +172,9 @@ class Nodes(msgspec.Struct):
     resource_samples: list[dict[str, Any]] = []
 
 
+MIN_STALL_NS = 2 * SECOND
+
+
 class Shortage(StrEnum):
     OOM_KILL = "oom-kill"
     LOW_MEMORY = "low-memory"
@@ -182,6 +186,7 @@ class Machine(msgspec.Struct):
 
     clock_steps: list[ClockStep] = []
     worst_stall_ns: int = 0  # the longest delay between a planned and an actual wake-up of the harness
+    stalls: list[tuple[int, int]] = []  # (start, end) of those of at least `MIN_STALL_NS`; release 1.2 recorded none
     loads: list[tuple[int, float]] = []  # (time, runnable threads for each core)
     was_disk_full: bool = False  # or nearly so, when the run ended
     shortages: list[tuple[int, Shortage]] = []  # with their times

@@ -21,8 +21,9 @@ from splitbrain.harness.campaigns.failure_groups import advise_on_unexplained
 from splitbrain.harness.campaigns.jobs import format_failures
 from splitbrain.harness.campaigns.matrix import Cell, has_chosen_workloads
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, are_unexplained
-from splitbrain.harness.config.plan import CHAOS, Plan
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.diagnosis.signatures import select_failures

@@ -1,6 +1,7 @@
 """Tests each rule of liveness, and its opposite, with the real loop on a fake cluster in virtual time."""
 
 import itertools
+import math
 import random
 
 import msgspec
@@ -307,6 +308,32 @@ def test_busy_machine_explains_a_late_restart_only_if_the_node_was_working(cpu_s
         "inconclusive",
         failures,
     )
+
+
+class StallingStore(Store):
+    """The machine stands still once, for three seconds."""
+
+    def __init__(self, stall_seconds, *arguments):
+        super().__init__(*arguments)
+        self.stall_ns = stall_seconds * SECOND
+
+    def poll(self, deadline_ns):
+        if self.now() < self.stall_ns:
+            return super().poll(deadline_ns)
+        self.stall_ns, reports = math.inf, []
+        while self.now() < deadline_ns + 3 * SECOND:
+            reports += super().poll(deadline_ns + 3 * SECOND)
+        return reports
+
+
+@pytest.mark.parametrize("stall_seconds, failures", [(1, ["slow"]), (14, []), (21, []), (28, ["slow"])])
+def test_stall_explains_a_late_restart_only_if_it_was_near(stall_seconds, failures):
+    log = record(
+        StallingStore(stall_seconds, fail_at_n2(unreachable, start=19, end=25), 5), (kill(19, 20),), seconds=34
+    )
+    assert [each.rule for each in analyze_run(log).findings if each.is_failure] == failures
+    log.machine.stalls = []  # as in a run log of release 1.2
+    assert not any(each.is_failure for each in analyze_run(log).findings)
 
 
 @pytest.mark.parametrize("own_load, failures", [(0.5, []), (3.5, ["slow"])])
