@@ -17,10 +17,9 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind, get_named_kind
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
-from splitbrain.harness.faults.storage.write_faults import is_write_fault, names_write_fault
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.record.fault_history import list_started_faults
 from splitbrain.harness.record.run_log import RunLog
@@ -100,9 +99,9 @@ def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     if avoided := ConditionSet(faults=tuple(name for kind, name in log.plan.avoided if kind == ConditionKind.FAULT)):
         yield f"not tested, to get past earlier failures: {avoided.describe()}"
     if not log.plan.scheduled_faults:
-        kinds = {fault.kind for fault in list_started_faults(log) if is_write_fault(fault)}
-        for name in filter(names_write_fault, log.plan.faults):
-            if not any(f":{kind}-" in name for kind in kinds):
+        started_kinds = {get_fault_kind(fault.family, fault.kind) for fault in list_started_faults(log)}
+        for name in log.plan.faults:
+            if (kind := get_named_kind(name)).fails_writes and kind not in started_kinds:
                 yield f"not tested: {name}, which this run did not get to"
         return  # A generated schedule has spare faults, and the coverage says which ones were tried.
     if missed := [fault.id for fault in log.schedule if not _has_taken_effect(log, fault)]:

@@ -51,20 +51,12 @@ import msgspec
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNCHANGED
-from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind
 from splitbrain.harness.faults.compound.catalog import makes_leader_sick
 from splitbrain.harness.faults.crashes.point import FAILPOINT
-from splitbrain.harness.faults.process.memory import MEMORY
-from splitbrain.harness.faults.storage.write_faults import is_write_fault
 from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION
 from splitbrain.harness.nodes.crashes.record import CrashKind
-from splitbrain.harness.nodes.error_lines import (
-    CONNECTION_ERROR,
-    CRASH_LINE,
-    DISK_ERROR,
-    NETWORK_ERROR,
-    NO_MEMORY_ERROR,
-)
+from splitbrain.harness.nodes.error_lines import CONNECTION_ERROR, CRASH_LINE, NETWORK_ERROR
 from splitbrain.harness.record.fault_history import find_removed_nodes, is_clock_fault
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import RunLog
@@ -246,14 +238,15 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> str | Non
     for fault in setting.exposures:
         if fault.family == FAILPOINT.name and fault.parameters.get("act") == "crash":
             return f"a failpoint was set to crash it ({fault.id})"
-    if crash.kind is CrashKind.MEMORY_ERROR and any(map(is_write_fault, setting.exposures)):
+    has_failed_writes = any(get_fault_kind(fault.family, fault.kind).fails_writes for fault in setting.exposures)
+    if crash.kind is CrashKind.MEMORY_ERROR and has_failed_writes:
         return None
     patterns = setting.log.nodes.logs.expected_patterns if setting.log.nodes.logs else ()
     texts = crash.message, crash.lead_in, crash.name, crash.name_in_1_2
     if any(re.search(pattern, text) for pattern in patterns for text in texts):
         return DECLARED
     for fault in setting.failed_calls:
-        if (NO_MEMORY_ERROR if fault.family == MEMORY.name else DISK_ERROR).search(f"{crash.lead_in}\n{crash.message}"):
+        if FAULT_TYPES[fault.family].call_error.search(f"{crash.lead_in}\n{crash.message}"):
             return _describe_failed_calls(fault)
     if setting.hung_disks and crash.kind is not CrashKind.MEMORY_ERROR and crash.names(TIMEOUT):
         return f"its disk hung ({setting.hung_disks[0].id})"
@@ -292,7 +285,7 @@ def _find_excuse_for_giving_up(setting: _Setting, crash: CrashFacts) -> str | No
 def _find_doubt(setting: _Setting, crash: CrashFacts) -> str | None:
     """Applies the rules 7 to 11."""
     for fault in setting.failed_calls:
-        if crash.kind is not CrashKind.MEMORY_ERROR or fault.family == MEMORY.name:
+        if crash.kind is not CrashKind.MEMORY_ERROR or FAULT_TYPES[fault.family].exhausts_memory:
             return _describe_failed_calls(fault)
     if crash.exit_signal == signal.SIGKILL:
         return "another program may have sent SIGKILL"

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.slumps import Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import find_write_fault_ids
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
-from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS, is_write_fault
+from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS
 from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
 from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.client_errors import list_most_frequent_errors
@@ -69,8 +70,9 @@ def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:
 
 def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
     """A write fault ends by killing its nodes, which would also end a deadlock."""
+    fault_ids = find_write_fault_ids(log.schedule)
     for step in log.faults.steps:
-        if step.phase != FaultPhase.TOOK_EFFECT or not is_write_fault(log.fault_by_id(step.fault)):
+        if step.phase != FaultPhase.TOOK_EFFECT or step.fault not in fault_ids:
             continue
         since_ns = step.at - round(LATER_WRITES_TIMEOUT_SECONDS * SECOND)
         events = [event for event in log.history if event["type"] != "invoke" and since_ns <= event["t"] <= step.at]

@@ -6,14 +6,15 @@ from collections.abc import Iterator
 
 import msgspec
 
-from splitbrain.harness.faults.storage.write_faults import WriteFaultEvidence, explain_no_error, is_write_fault
+from splitbrain.harness.faults.catalog import find_write_fault_ids
+from splitbrain.harness.faults.storage.write_faults import WriteFaultEvidence, explain_no_error
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 
 
 def describe_unreached_writes(log: RunLog) -> Iterator[str]:
     """Yields the caveats of a pass."""
-    fault_ids = {fault.id for fault in log.schedule if is_write_fault(fault)}
+    fault_ids = find_write_fault_ids(log.schedule)
     records = [
         msgspec.convert(step.evidence, WriteFaultEvidence) for step in log.faults.steps if step.fault in fault_ids
     ]

@@ -28,11 +28,10 @@ from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
-from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, POWER_CUTTING_TYPES, SCHEDULABLE_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_type import NOT_SIMULATED
 from splitbrain.harness.faults.process.hold import HOLD
-from splitbrain.harness.faults.storage.disk import DISK
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.nodes.cluster_node import PRIMARY_BUILD
 from splitbrain.harness.outcome import Outcome
@@ -221,7 +220,7 @@ def _check_cluster_and_its_faults(cluster_type: str, progress: ProgressReporter)
             yield DoctorCheck(f"{cluster_type} cluster", works=True, message="three nodes responded")
             reasons = {name: _find_unsupported_reason(cluster, name) for name in SCHEDULABLE_TYPES}
             if not reasons[POWER.name] and (reason := _try_power_cut(cluster)):
-                reasons.update(dict.fromkeys((POWER.name, DISK.name, CRASH.name), reason))  # All of them cut the power.
+                reasons.update(dict.fromkeys((*POWER_CUTTING_TYPES, CRASH.name), reason))
             yield from (_make_fault_check(cluster_type, name, reason) for name, reason in reasons.items())
             yield _check_crash_stacks(cluster_type, cluster)
         except ClusterError as error:

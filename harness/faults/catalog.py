@@ -22,7 +22,7 @@ from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.point import FAILPOINT
 from splitbrain.harness.faults.custom_fault import FaultTypesByName
 from splitbrain.harness.faults.descriptions import describe_trigger
-from splitbrain.harness.faults.fault_type import SchedulePolicy
+from splitbrain.harness.faults.fault_type import FaultKind, SchedulePolicy
 from splitbrain.harness.faults.network.clog import CLOG
 from splitbrain.harness.faults.network.delay import DELAY
 from splitbrain.harness.faults.network.packets import PACKETS
@@ -43,7 +43,6 @@ from splitbrain.harness.faults.storage.lie import LYING_FSYNC
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.faults.storage.rot import BIT_ROT
 from splitbrain.harness.faults.storage.stall import STALL
-from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_SUMMARIES
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 
 FAULT_TYPES = FaultTypesByName(
@@ -93,6 +92,7 @@ OPT_IN_VARIANTS = tuple(
 
 NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.kills_nodes)
 
+POWER_CUTTING_TYPES = tuple(name for name, each in FAULT_TYPES.items() if POWER.name in (name, *each.conditions))
 
 DATA_LOSING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.needs_durable_store)
 
@@ -116,6 +116,20 @@ Membership changes are left out, because they are tested in separate runs.
 
 REPLACEABLE_TYPES = {REQUEST.name: REQUEST, HOLD.name: HOLD}
 """These types are newer than custom faults, so an adapter may already have a fault of the same name."""
+
+ORDINARY_KIND = FaultKind("")
+SPECIAL_KINDS = {(name, kind.name): kind for name, each in FAULT_TYPES.items() for kind in each.special_kinds}
+KINDS_BY_VARIANT = {(name, variant): kind for (name, _), kind in SPECIAL_KINDS.items() for variant in kind.variants}
+
+
+def get_fault_kind(fault_type: str, kind: str) -> FaultKind:
+    return SPECIAL_KINDS.get((fault_type, kind), ORDINARY_KIND)
+
+
+def get_named_kind(name: str) -> FaultKind:
+    """Takes a name from `--faults`, such as `disk:no-space-all` or `disk:db:no-space-one`."""
+    fault_type, _, aimed_variant = name.partition(":")
+    return KINDS_BY_VARIANT.get((fault_type, aimed_variant.rpartition(":")[2]), ORDINARY_KIND)
 
 
 def yield_names_to_custom_faults(custom_faults: Collection[str]) -> None:
@@ -200,8 +214,11 @@ def is_background_fault(fault: Fault) -> bool:
 
 
 def is_exclusive_fault(fault: Fault) -> bool:
-    fault_type = FAULT_TYPES[fault.family]
-    return fault_type.exclusive or fault.kind in fault_type.exclusive_kinds
+    return FAULT_TYPES[fault.family].exclusive or get_fault_kind(fault.family, fault.kind).exclusive
+
+
+def find_write_fault_ids(faults: Iterable[Fault]) -> set[str]:
+    return {fault.id for fault in faults if get_fault_kind(fault.family, fault.kind).fails_writes}
 
 
 def can_faults_overlap(first: Fault, second: Fault) -> bool:
@@ -246,9 +263,7 @@ def explain_fault(family: str, kind: str) -> str:
     """Says what a fault is meant to do, for readers who do not know its name."""
     if family == COMPOUND.name and kind in COMPOUND_FAULTS:
         return COMPOUND_FAULTS[kind].summary
-    if family == DISK.name and kind in WRITE_FAULT_SUMMARIES:
-        return WRITE_FAULT_SUMMARIES[kind]
-    return FAULT_TYPES[family].description
+    return get_fault_kind(family, kind).description or FAULT_TYPES[family].description
 
 
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:

@@ -1,10 +1,12 @@
 """Defines `FaultType`, the record that says how a type of fault is scheduled, described, injected and healed.
 
-Each fault type fills in this record in its own module, and has an entry in `catalog.py`.
+Each fault type fills in this record in its own module, and has an entry in `catalog.py`. A *kind* is a subtype, such as
+`no-space` for `disk`. One that differs from the rest of its type says how in a `FaultKind`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple, NoReturn
@@ -15,6 +17,7 @@ from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.nodes.error_lines import DISK_ERROR
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.errors import UsageError
 
@@ -203,6 +206,26 @@ def _refuse_simulation(_ctx: SimulatedFaultContext, active: SimulatedFault) -> N
 NOT_SIMULATED = SimulatedImplementation(_refuse_simulation, _refuse_simulation)
 
 
+class FaultKind(msgspec.Struct, frozen=True):
+    """Says how one kind differs from the rest of its fault type. Look it up with `get_fault_kind` in `catalog.py`."""
+
+    name: str
+    targets: tuple[str, ...] = ()  # If there are any, `--faults` names the kind with one, as in `no-space-leader`.
+    description: str = ""  # replaces that of the type in reports
+    exclusive: bool = False  # as in `FaultType`
+    needs_real_nodes: bool = False
+    records_steps: bool = False  # It records all its steps itself, so none are inferred from its phases.
+    follows_leader: bool = False  # Its targets depend on who leads, although its name does not say so.
+    is_partial: bool = False  # Despite `stops_messages`, it does not keep the nodes apart throughout.
+    # It also kills its targets. Make it opt-in: chaos on real nodes then adds it wherever it may kill.
+    adds_kill: bool = False
+    fails_writes: bool = False  # It is a write fault, with the steps and the evidence of `storage/write_faults.py`.
+
+    @property
+    def variants(self) -> tuple[str, ...]:
+        return tuple(f"{self.name}-{target}" for target in self.targets) or (self.name,)
+
+
 class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     """A type of fault, such as `partition` or `kill`. `scheduling/` coordinates faults of different types."""
 
@@ -233,6 +256,9 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     find_invalid_parameters: Callable[[Fault], Iterable[InvalidParameter]] = lambda _fault: ()
 
     # What the fault does. Planners, the analysis and reports ask for these properties, and keep no lists of types.
+    special_kinds: tuple[FaultKind, ...] = ()
+    # The conditions that it can give (`diagnosis/conditions.py`), its own first. By default, only the one of its name.
+    conditions: tuple[str, ...] = ()
     kills_nodes: bool = False
     non_killing_kinds: tuple[str, ...] = ()  # the exceptions to `kills_nodes`
     rolling: bool = False  # It takes its targets down one at a time.
@@ -241,6 +267,9 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     wipes_nodes: bool = False  # Its target comes back with an empty disk.
     cuts_power: bool = False  # Its targets lose their unsynced writes.
     fails_disks: bool = False  # Disk calls may return errors, and a correct node may then exit.
+    # How a store quotes the error of the calls that the fault fails. That excuses a crash (`analysis/excuses.py`).
+    call_error: re.Pattern[str] = DISK_ERROR
+    exhausts_memory: bool = False  # Even a stack may fail to grow, so a segfault proves no bug.
     damages_files: bool = False  # It corrupts synced data, so its target may be lost for the rest of the run.
     skews_clocks: bool = False
     changes_membership: bool = False
@@ -260,7 +289,6 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes. This is for faults with
     # several steps, such as `crash`. Such a fault ends when its last step is done, not at its planned time.
     exclusive: bool = False
-    exclusive_kinds: tuple[str, ...] = ()  # These are exclusive although their type is not.
     # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)
     # This function returns a fault's short label, which appears in progress lines and in the report's timeline.

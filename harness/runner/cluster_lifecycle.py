@@ -33,8 +33,7 @@ from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import parse_fault_type_from_name
-from splitbrain.harness.faults.storage.write_faults import is_write_fault
+from splitbrain.harness.faults.catalog import find_write_fault_ids, parse_fault_type_from_name
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
@@ -255,7 +254,7 @@ def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool
 
 def _is_write_fault_ahead(log: RunLog) -> bool:
     past = {step.fault for step in log.faults.steps if step.phase in {FaultPhase.INSTALLED, FaultPhase.NOT_REACHED}}
-    return any(is_write_fault(fault) and fault.id not in past for fault in log.schedule)
+    return bool(find_write_fault_ids(log.schedule) - past)
 
 
 def _drop_unsupported_chaos_faults(

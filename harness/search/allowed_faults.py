@@ -16,6 +16,7 @@ from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     OPT_IN_VARIANTS,
     SCHEDULABLE_TYPES,
+    get_named_kind,
     list_all_fault_variants,
     list_default_fault_variants,
     parse_fault_type_from_name,
@@ -28,7 +29,6 @@ from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.network.partition import PARTITION
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.process.hold import HOLD
-from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
 from splitbrain.harness.faults.process.kill import KILL
 from splitbrain.harness.faults.process.pause import PAUSE
 from splitbrain.harness.faults.scheduling.aims import (
@@ -37,8 +37,6 @@ from splitbrain.harness.faults.scheduling.aims import (
     list_fault_variants_per_role,
 )
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
-from splitbrain.harness.faults.storage.disk import DISK
-from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_VARIANTS, names_write_fault
 from splitbrain.harness.net.request_faults import RequestFaultKind
 from splitbrain.harness.search.fault_conditions import can_give
 from splitbrain.harness.topology import Topology
@@ -96,13 +94,11 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
     if REQUEST.name in kinds_by_type and REQUEST.name not in plan.custom_faults:
         # A disconnect must hit the right moment of a request, so it needs more tries than the other kinds.
         kinds_by_type[REQUEST.name] += [f"{REQUEST.name}:{RequestFaultKind.DISCONNECT}"] * 2
-    if HOLD.name in kinds_by_type and HOLD.name not in plan.custom_faults:
-        if f"-{PAUSE.name}" in plan.faults:  # A thread that is held with a lock can pause its whole node.
-            del kinds_by_type[HOLD.name]
-        elif KILL.name not in excluded:
-            kinds_by_type[HOLD.name].append(HOLD_WITH_KILL)
-    if DISK.name in kinds_by_type and KILL.name not in excluded:
-        kinds_by_type[DISK.name] += _list_write_faults(plan)
+    if f"-{PAUSE.name}" in plan.faults and HOLD.name not in plan.custom_faults:
+        kinds_by_type.pop(HOLD.name, None)  # A thread that is held with a lock can pause its whole node.
+    if KILL.name not in excluded:
+        for fault_type, kinds in kinds_by_type.items():
+            kinds.extend(_list_kinds_with_kill(fault_type, plan))
     kinds_by_type[CRASH.name] = list_weighted_crash_fault_names(excluded)
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
@@ -128,10 +124,11 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
     return {fault_type: kinds for fault_type, kinds in kinds_by_type.items() if kinds}
 
 
-def _list_write_faults(plan: Plan) -> list[str]:
-    names = [f"{DISK.name}:{variant}" for variant in WRITE_FAULT_VARIANTS]
+def _list_kinds_with_kill(fault_type: str, plan: Plan) -> list[str]:
+    names = [f"{fault_type}:{variant}" for variant in list_all_fault_variants(fault_type)]
+    names = [name for name in names if get_named_kind(name).adds_kill and fault_type not in plan.custom_faults]
     if plan.nodes == 1:
-        return [name for name in names if name.endswith("-one")]
+        return [name for name in names if not name.endswith(("-leader", "-all"))]
     if f"-{KILL.name}:all" in plan.faults:
         names = [name for name in names if not name.endswith("-all")]
     return [name for name in names if plan.has_leader or not name.endswith("-leader")]
@@ -192,7 +189,7 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
         fault_type, _, variant = kind.partition(":")
         if kind in plan.faults or fault_type in excluded:
             continue
-        if kind in {f"{CRASH.name}:{MINORITY_VARIANT}", HOLD_WITH_KILL} or names_write_fault(kind):
+        if kind == f"{CRASH.name}:{MINORITY_VARIANT}" or get_named_kind(kind).adds_kill:
             continue  # Chaos includes these anyway.
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]

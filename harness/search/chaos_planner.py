@@ -24,10 +24,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.catalog import (
-    FAULT_TYPES,
-    parse_fault_type_from_name,
-)
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_named_kind, parse_fault_type_from_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
@@ -39,7 +36,6 @@ from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_r
 from splitbrain.harness.faults.storage.disk import DISK
 from splitbrain.harness.faults.storage.power import POWER
 from splitbrain.harness.faults.storage.stall import STALL
-from splitbrain.harness.faults.storage.write_faults import names_write_fault
 from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     excluded_fault_types,
@@ -138,7 +134,7 @@ def plan_chaos_schedule(
 
 
 def _episode_type_of(kind: str) -> str:
-    if names_write_fault(kind):
+    if get_named_kind(kind).fails_writes:
         return WRITE_FAULT
     name = parse_fault_type_from_name(kind)
     return name if FAULT_TYPES[name].exclusive or FAULT_TYPES[name].hits_requests else MIXTURE
@@ -351,7 +347,7 @@ class _EpisodePlanner:
     def _weighted_attempts_by_type(self) -> Counter[str]:
         attempts: Counter[str] = Counter()
         for kind, count in self._attempts_by_kind.items():
-            if not names_write_fault(kind):
+            if not get_named_kind(kind).fails_writes:
                 attempts[parse_fault_type_from_name(kind)] += count
         for fault_type in attempts:
             stats = self._search_history.stats_of_fault_type(fault_type)

@@ -16,26 +16,11 @@ from splitbrain.harness.diagnosis.conditions import (
     ConditionKind,
     ConditionSet,
 )
-from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_named_kind
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crashes.crash import CRASH, REQUIRED_TYPES_BY_KIND
-from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
 from splitbrain.harness.faults.step import Effect, FaultStep
 
-# Any other type gives only the condition with its name. The first condition is the type's own.
-CONDITIONS_BY_TYPE = {
-    "clog": ("partition",),
-    "packets": ("delay",),
-    "stop": (RESTART,),
-    "restart": (KILL,),
-    "disk": ("disk", POWER),
-    "point": (KILL,),
-    "rot": ("rot", KILL),
-    "memory": ("memory", KILL),
-    "version": ("version", KILL),
-    "members": ("members", KILL),
-    "replace": ("members", KILL),
-}
 CONDITIONS_BY_EFFECT = {
     Effect.KILL: KILL,
     Effect.RESTARTS: KILL,
@@ -58,7 +43,7 @@ def list_step_conditions(step: FaultStep, fault_type: str, kind: str) -> list[Co
     types = _list_simple_types(fault_type, kind)
     if fault_type in {CRASH.name, COMPOUND.name}:
         types = SCRIPTED_TYPES_BY_EFFECT.get(step.effect, set()).intersection(types)
-    names = [CONDITIONS_BY_TYPE.get(name, (name,))[0] for name in sorted(types)]
+    names = [_list_type_conditions(name)[0] for name in sorted(types)]
     if step.effect in CONDITIONS_BY_EFFECT:
         names.append(RESTART if step.is_graceful else CONDITIONS_BY_EFFECT[step.effect])
     return [Condition(ConditionKind.FAULT, name) for name in names or [ANY_FAULT]]
@@ -68,8 +53,8 @@ def can_give(fault_name: str, condition: Condition) -> bool:
     """Returns whether a fault such as `disk` or `compound:relapse` can give the condition, or a narrower one."""
     fault_type, *variants = fault_name.split(":")
     types = _list_simple_types(fault_type, variants[-1] if variants else "")
-    names = tuple(name for simple in types for name in CONDITIONS_BY_TYPE.get(simple, (simple,)))
-    if variants and f"{fault_type}:{variants[-1]}" == HOLD_WITH_KILL:
+    names = tuple(name for simple in types for name in _list_type_conditions(simple))
+    if get_named_kind(fault_name).adds_kill:
         names += (KILL,)
     return condition in ConditionSet(faults=names).expand()
 
@@ -77,14 +62,18 @@ def can_give(fault_name: str, condition: Condition) -> bool:
 def is_plain_fault_for(fault_name: str, condition: Condition) -> bool:
     """Returns whether the fault gives this condition and no more, as `stop:all` does for a restart."""
     fault_type = fault_name.partition(":")[0]
-    return CONDITIONS_BY_TYPE.get(fault_type, (fault_type,))[0] == condition.name
+    return _list_type_conditions(fault_type)[0] == condition.name
 
 
 def list_fault_condition_names() -> list[str]:
     """Returns the names that a mark may have, apart from those of an adapter's custom faults."""
     types = FAULT_TYPES.keys() - {CRASH.name, COMPOUND.name}
-    names = tuple(CONDITIONS_BY_TYPE.get(name, (name,))[0] for name in sorted(types))
+    names = tuple(_list_type_conditions(name)[0] for name in sorted(types))
     return sorted(condition.name for condition in ConditionSet(faults=names).expand())
+
+
+def _list_type_conditions(fault_type: str) -> tuple[str, ...]:
+    return FAULT_TYPES[fault_type].conditions or (fault_type,)
 
 
 def _list_simple_types(fault_type: str, kind: str) -> Collection[str]:

@@ -35,7 +35,8 @@ from splitbrain.harness.cluster import (
     UnsupportedFault,
 )
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind, list_links_affected_by_fault
+from splitbrain.harness.faults.fault_type import NEEDS_REAL_NODES
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.sim.cluster_event_collector import SimulatedClusterListener
 from splitbrain.harness.sim.coverage.counters import Coverage
@@ -53,6 +54,7 @@ from splitbrain.harness.simenv.fault_injection_primitives import (
 from splitbrain.harness.simenv.host import NodeCodeError, SimulatedHost, StepObserver
 from splitbrain.harness.simenv.network import SimulatedNetwork
 from splitbrain.harness.simenv.scheduler import SimulationScheduler
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits
@@ -262,6 +264,8 @@ class SimulatedCluster:
         self._clients[request.worker].start_operation(request)
 
     def inject(self, fault: Fault) -> None:
+        if get_fault_kind(fault.family, fault.kind).needs_real_nodes:
+            raise UsageError(f"{fault.family}:{fault.kind} {NEEDS_REAL_NODES}")
         listener, now_ns = self._listener, self.scheduler.now_ns
         injected = listener.active_faults[fault.id] = _resolve_fault_targets(self._ctx, fault)
         resolved = {"nodes": list(injected.nodes), "edges": [list(edge) for edge in injected.edges]}

@@ -26,6 +26,7 @@ from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.descriptions import choose_is_or_are_by_count, format_nodes
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
+    FaultKind,
     FaultTimeRanges,
     FaultType,
     RealImplementation,
@@ -248,6 +249,8 @@ MEMBERS = FaultType(
     description=(
         "nodes are removed from the cluster and added again; chaos also changes which nodes are voters and learners"
     ),
+    special_kinds=(FaultKind(SHRINK, follows_leader=True),),
+    conditions=("members", "kill"),
     changes_membership=True,
     needs_spare_node=True,
     real=RealImplementation(

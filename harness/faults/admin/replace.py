@@ -113,6 +113,7 @@ def _heal_simulated_replacement(ctx: SimulatedFaultContext, active: SimulatedFau
 REPLACE = FaultType(
     name="replace",
     description="a node leaves the cluster, loses its disk, and joins again",
+    conditions=("members", "kill"),
     wipes_nodes=True,
     changes_membership=True,
     needs_spare_node=True,

@@ -159,6 +159,7 @@ def _describe_version_change(fault: Fault, nodes: Sequence[str], _resolved: Mapp
 VERSION = FaultType(
     name="version",
     description="nodes change to another build while the cluster serves, and back",
+    conditions=("version", "kill"),
     kills_nodes=True,
     rolling=True,
     real=RealImplementation(_run_real_version_change, unsupported_reason=_check_other_build_exists),

@@ -154,6 +154,7 @@ def _sample_failpoint_variant(failpoint: str, rng: Random, _number: int) -> Samp
 FAILPOINT = FaultType(
     name="point",
     description="a node crashes, stalls or fails at a named point of its own work",
+    conditions=("kill",),
     kills_nodes=True,
     fails_disks=True,
     needs_spare_node=True,

@@ -88,6 +88,7 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
 CLOG = FaultType(
     name="clog",
     description="messages are held back, then delivered all at once",
+    conditions=("partition",),
     stops_messages=True,
     real=RealImplementation(
         _run_real_clog,

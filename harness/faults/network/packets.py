@@ -313,6 +313,7 @@ def _describe_impairment(fault: Fault, _nodes: Sequence[str], _resolved: Mapping
 PACKETS = FaultType(
     name="packets",
     description="packets are lost, duplicated, reordered or damaged, or a link is too slow for them",
+    conditions=("delay",),
     real=RealImplementation(_run_real_impairment, unsupported_reason=_impairment_unsupported_reason),
     simulated=SimulatedImplementation(inject_simulated_impairment, heal_simulated_impairment),
     schedule_policy=SchedulePolicy(

@@ -34,6 +34,7 @@ from splitbrain.harness.faults.descriptions import choose_is_or_are_by_count
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     ChoiceParameter,
+    FaultKind,
     FaultTimeRanges,
     FaultType,
     NumberParameter,
@@ -426,6 +427,7 @@ def _describe_partition_end(fault: Fault, _nodes: Sequence[str], _resolved: Mapp
 PARTITION = FaultType(
     name="partition",
     description="cuts the network between nodes, and between clients and nodes",
+    special_kinds=(FaultKind("flapping", is_partial=True), FaultKind("clients-cut", is_partial=True)),
     stops_messages=True,
     leader_isolating_kinds=("halves", "isolate-leader", "leader-unheard"),
     causes_failover=True,

@@ -25,6 +25,7 @@ from splitbrain.harness.faults.descriptions import format_nodes
 from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     NOT_SIMULATED,
+    FaultKind,
     FaultTimeRanges,
     FaultType,
     RealImplementation,
@@ -45,7 +46,6 @@ from splitbrain.harness.holds.places import Place, PlaceKind, find_again
 from splitbrain.harness.holds.tracer import HoldProgress, HoldRequest
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 
-HOLD_MECHANISM = "ptrace, with one-shot breakpoints"
 NO_PLACE_REACHED = "no thread came to a breakpoint, or the fault ended before the breakpoints were set"
 POLL_INTERVAL_SECONDS = 0.03
 TURNAROUND_SAMPLES = 100
@@ -141,7 +141,7 @@ def _run_real_holds(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         for node in nodes:
             traced.append(_NodeHolds(lifecycle, ctx, node, rng.randrange(MAX_SEED)))
             cleanup.callback(traced[-1].stop)
-        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=HOLD_MECHANISM)
+        lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="ptrace, with one-shot breakpoints")
         while not lifecycle.wait_for_heal_request(POLL_INTERVAL_SECONDS):
             for each in traced:
                 each.poll()
@@ -200,6 +200,10 @@ def _format_hold_label(fault: Fault) -> str:
 HOLD = FaultType(
     name=HOLD_TYPE_NAME,
     description="single threads of a Go store stop next to a lock or a channel, while the others run on",
+    special_kinds=(
+        FaultKind(RESUME_KIND, records_steps=True),
+        FaultKind(KILL_KIND, records_steps=True, adds_kill=True),
+    ),
     pauses_nodes=True,
     sequential=True,
     real=RealImplementation(
@@ -211,7 +215,7 @@ HOLD = FaultType(
         variants=("all", "leader", "one"),
         sample_variant=_sample_hold_variant,
         opening_variants=("all",),
-        opt_in_variants=(KILL_KIND,),  # Chaos adds it wherever it may kill.
+        opt_in_variants=(KILL_KIND,),
     ),
     valid_kinds=(RESUME_KIND, KILL_KIND),
     find_invalid_parameters=find_invalid_hold_parameters,

@@ -14,7 +14,6 @@ from splitbrain.harness.util.text import join_with_and
 
 HOLD_TYPE_NAME = "hold"
 RESUME_KIND, KILL_KIND = "resume", "kill"
-HOLD_WITH_KILL = f"{HOLD_TYPE_NAME}:{KILL_KIND}"
 MAX_NAMED_PLACES = 2
 EXPECTED_VALUES = {
     "seed": "a whole number",

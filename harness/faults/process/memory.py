@@ -29,6 +29,7 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.process.kill import heal_simulated_kill, inject_simulated_kill
 from splitbrain.harness.nodes.cluster_node import EXIT_TIMEOUT_SECONDS, ClusterNode
+from splitbrain.harness.nodes.error_lines import NO_MEMORY_ERROR
 from splitbrain.harness.process.memory_limits import (
     MemoryLimits,
     address_space_bytes,
@@ -134,6 +135,9 @@ def _describe_out_of_memory(_fault: Fault, nodes: Sequence[str], _resolved: Mapp
 MEMORY = FaultType(
     name="memory",
     description="a node gets no more memory, and then the kernel kills its largest process",
+    conditions=("memory", "kill"),
+    call_error=NO_MEMORY_ERROR,
+    exhausts_memory=True,
     kills_nodes=True,
     real=RealImplementation(_run_real_out_of_memory, unsupported_reason=_memory_fault_unsupported_reason),
     simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),

@@ -24,6 +24,7 @@ from splitbrain.harness.faults.fault_lifecycle import (
     wait_until_nodes_serve_again,
 )
 from splitbrain.harness.faults.fault_type import (
+    FaultKind,
     FaultTimeRanges,
     FaultType,
     RealImplementation,
@@ -187,6 +188,8 @@ def _describe_restarts(fault: Fault, nodes: Sequence[str], resolved: Mapping[str
 RESTART = FaultType(
     name="restart",
     description="processes are killed and started again: all in turn, one again and again, or each new leader",
+    special_kinds=(FaultKind(SUCCESSION, follows_leader=True),),
+    conditions=("kill",),
     kills_nodes=True,
     rolling=True,
     real=RealImplementation(_run_real_restarts, external_methods=frozenset({"kill", "start"})),

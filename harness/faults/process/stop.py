@@ -145,6 +145,7 @@ def _measure_shutdown_seconds(
 STOP = FaultType(
     name="stop",
     description="an orderly shutdown by SIGTERM, then a restart from disk",
+    conditions=("restart",),
     kills_nodes=True,
     down_phrase=DOWN_PHRASE,
     real=RealImplementation(_stop_and_restart_nodes, can_target=lambda node: node.is_serving),

@@ -6,12 +6,12 @@ from msgspec.structs import replace
 
 from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import get_fault_kind
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.crashes.records import CRASH_TYPE_NAME, describe_crashes
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
 from splitbrain.harness.faults.descriptions import format_links
 from splitbrain.harness.faults.network.request import describe_faulty_requests
-from splitbrain.harness.faults.process.hold import HOLD_MECHANISM
 from splitbrain.harness.faults.process.stop import STOP
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.step import (
@@ -22,10 +22,8 @@ from splitbrain.harness.faults.step import (
     find_most_affected_nodes,
     format_clause,
 )
-from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_MECHANISM
 from splitbrain.harness.util.text import join_with_and
 
-PARTIAL_PARTITIONS = frozenset({"flapping", "clients-cut"})  # These do not keep the nodes apart throughout.
 # On real nodes, these may have done something even if Splitbrain could not confirm it. Counters rule out the others.
 UNCOUNTED_EFFECTS = frozenset({Effect.CUT_OFF, Effect.PAUSE, Effect.CLOCK, Effect.ADMIN, Effect.CUSTOM})
 
@@ -36,9 +34,7 @@ def infer_steps(fault: RecordedFault) -> list[FaultStep]:
         return []
     if fault.family == CRASH_TYPE_NAME and "parameters" in fault.resolved:  # In the simulator, it is a plain kill.
         return _list_first_start_crashes(fault)
-    if fault.phase_time_ns(FaultPhase.INSTALLED) is None:
-        return []
-    if fault.phase_evidence(FaultPhase.INSTALLED).get("mechanism") in {HOLD_MECHANISM, WRITE_FAULT_MECHANISM}:
+    if fault.phase_time_ns(FaultPhase.INSTALLED) is None or get_fault_kind(fault.family, fault.kind).records_steps:
         return []
     steps = _list_installed_steps(fault)
     if fault.phase_time_ns(FaultPhase.NO_EFFECT) is not None and not fault.took_effect:
@@ -91,7 +87,7 @@ def _list_damage_steps(fault: RecordedFault, step: FaultStep) -> list[FaultStep]
 
 def _classify_network_step(fault: RecordedFault, step: FaultStep) -> FaultStep:
     text = f"{fault.display_name} began on the links of {join_with_and(step.nodes)}"
-    if not fault.type.stops_messages or fault.kind in PARTIAL_PARTITIONS:
+    if not fault.type.stops_messages or get_fault_kind(fault.family, fault.kind).is_partial:
         return replace(step, effect=Effect.BAD_LINKS, text=text)
     peers = step.list_affected_peers(step.nodes[0])
     crossing = {link for node in step.nodes for peer in peers for link in ((node, peer), (peer, node))}

@@ -17,18 +17,17 @@ from itertools import combinations
 from random import Random
 from typing import NamedTuple
 
-from splitbrain.harness.faults.admin.members import MEMBERS, SHRINK
 from splitbrain.harness.faults.catalog import (
     DATA_LOSING_TYPES,
     FAULT_TYPES,
+    get_named_kind,
     list_all_fault_variants,
     list_default_fault_variants,
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.network.partition import PARTITION
 from splitbrain.harness.faults.network.request import REQUEST
-from splitbrain.harness.faults.process.hold_records import HOLD_WITH_KILL
-from splitbrain.harness.faults.process.restart import RESTART, SUCCESSION
+from splitbrain.harness.faults.process.restart import SUCCESSION
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.topology import NO_PORT, RoleLayout, Topology
@@ -43,8 +42,6 @@ KINDS_BETWEEN_SIDES = ("all", "one")
 # one db node off from all other nodes. In contrast, `partition:db:halves` cuts only links between db nodes.
 TARGET_BY_ISOLATION_KIND = {"isolate-leader": "leader", "isolate-one": "one", "isolate-all": "all"}
 LEADER_WORDS = frozenset({"leader", "leaders", "follower", "followers"})
-# Faults whose targets depend on which node is the leader, even though their names do not contain "leader".
-KINDS_FOLLOWING_LEADER = frozenset({(RESTART.name, SUCCESSION), (MEMBERS.name, SHRINK)})
 
 
 class FaultName(NamedTuple):
@@ -124,7 +121,7 @@ def list_fault_variants_per_role(fault_type: str, kinds: Sequence[str], topology
     `kill:cache`.
     """
     killable_roles = tuple(role for role in topology.roles if role.durable) or topology.roles
-    harmless_kinds = [kind for kind in kinds if f"{fault_type}:{kind}" != HOLD_WITH_KILL]
+    harmless_kinds = [kind for kind in kinds if not get_named_kind(f"{fault_type}:{kind}").adds_kill]
     return [
         _list_variants_for_aim(fault_type, kinds if role in killable_roles else harmless_kinds, role.name, topology)
         for role in (killable_roles if fault_type in DATA_LOSING_TYPES else topology.roles)
@@ -241,7 +238,7 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     names_leader = not LEADER_WORDS.isdisjoint(kind.split("-"))
     if (is_administrative or names_leader) and not role.has_leader:
         return f"{aim} has no leader"
-    follows_leader = role.has_leader and (names_leader or (fault_type, kind) in KINDS_FOLLOWING_LEADER)
+    follows_leader = role.has_leader and (names_leader or get_named_kind(f"{fault_type}:{kind}").follows_leader)
     if follows_leader and nodes != role.nodes:
         return f"{aim} is one node, which need not be the leader"
     if follows_leader and kind == SUCCESSION and role.limits_outages:

@@ -31,7 +31,6 @@ from splitbrain.harness.faults.fault_lifecycle import (
     wait_until_nodes_serve_again,
 )
 from splitbrain.harness.faults.fault_type import (
-    NEEDS_REAL_NODES,
     FaultTimeRanges,
     FaultType,
     NumberParameter,
@@ -48,12 +47,10 @@ from splitbrain.harness.faults.storage.write_faults import (
     NO_SPACE,
     WRITE_FAULT_KINDS,
     WRITE_FAULT_VARIANTS,
-    is_write_fault,
     run_write_fault,
     sample_write_fault,
 )
 from splitbrain.harness.simenv.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
-from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 
 ERRNO_BY_KIND = {"full": errno.ENOSPC, "failing-sync": errno.EIO}
@@ -62,7 +59,7 @@ DISK_ERROR_TARGETS = ("leader", "one")
 
 
 def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    run = run_write_fault if is_write_fault(lifecycle.fault) else _fail_syncs
+    run = run_write_fault if lifecycle.fault.kind in WRITE_FAULT_KINDS else _fail_syncs
     run(lifecycle, ctx, targets)
 
 
@@ -114,8 +111,6 @@ def _fail_syncs(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTarg
 
 
 def _inject_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    if is_write_fault(active.fault):
-        raise UsageError(f"disk:{active.fault.kind} {NEEDS_REAL_NODES}")
     for node in active.nodes:
         files = ctx.hosts[node].disk.files
         ctx.down_reasons.setdefault(node, [])
@@ -176,7 +171,8 @@ DISK = FaultType(
     name="disk",
     description="a disk is full, or its syncs or writes fail",
     fails_disks=True,
-    exclusive_kinds=WRITE_FAULT_KINDS,
+    special_kinds=tuple(WRITE_FAULT_KINDS.values()),
+    conditions=("disk", "power"),
     long_name_kinds=WRITE_FAULT_VARIANTS,
     real=RealImplementation(
         _run_real_disk_error,
@@ -194,7 +190,7 @@ DISK = FaultType(
         sample_variant=_sample_disk_error_variant,
         opening_variants=("full",),
         leader_variant="full",
-        opt_in_variants=WRITE_FAULT_VARIANTS,  # Chaos on real nodes includes them anyway.
+        opt_in_variants=WRITE_FAULT_VARIANTS,
     ),
     sample_for_chaos=_sample_disk_error_for_chaos,
     parameters=(

@@ -157,6 +157,7 @@ def _describe_damage(_fault: Fault, nodes: Sequence[str], resolved: Mapping[str,
 BIT_ROT = FaultType(
     name="rot",
     description="a file of one node is damaged: a bit flips, its end is cut off, or an old block comes back",
+    conditions=("rot", "kill"),
     kills_nodes=True,
     damages_files=True,
     needs_spare_node=True,

@@ -14,7 +14,6 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.cluster import Fault
 from splitbrain.harness.disk.disk_fault_interface import WriteCounts
 from splitbrain.harness.disk.mapped_files import list_mapped_files
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -26,7 +25,7 @@ from splitbrain.harness.faults.fault_lifecycle import (
     FaultLifecycle,
     wait_until_nodes_serve_again,
 )
-from splitbrain.harness.faults.fault_type import SampledFault
+from splitbrain.harness.faults.fault_type import FaultKind, SampledFault
 from splitbrain.harness.faults.process.kill import await_exit_of_killed_nodes, kill_and_record_nodes, start_killed_nodes
 from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -35,13 +34,24 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 NO_SPACE = "no-space"
 FAILING_WRITES = "failing-writes"
-WRITE_FAULT_SUMMARIES = {
+DESCRIPTIONS = {
     NO_SPACE: "a disk fills up, with a short write and ENOSPC; it gets room again, and later its node is restarted",
     FAILING_WRITES: "writes fail with EIO for a moment; then they work again, and later their node is restarted",
 }
-WRITE_FAULT_KINDS = tuple(WRITE_FAULT_SUMMARIES)
-WRITE_FAULT_VARIANTS = tuple(f"{kind}-{target}" for kind in WRITE_FAULT_KINDS for target in ("leader", "one", "all"))
-WRITE_FAULT_MECHANISM = "writes return an error"
+WRITE_FAULT_KINDS = {
+    name: FaultKind(
+        name,
+        targets=("leader", "one", "all"),
+        description=description,
+        exclusive=True,
+        needs_real_nodes=True,
+        records_steps=True,
+        adds_kill=True,
+        fails_writes=True,
+    )
+    for name, description in DESCRIPTIONS.items()
+}
+WRITE_FAULT_VARIANTS = tuple(variant for kind in WRITE_FAULT_KINDS.values() for variant in kind.variants)
 NO_WRITE_SEEN = "no write to the data folder was within reach during the fault"
 NO_AIO_ERROR_ARRIVED = "the store writes through Linux AIO, and no error could be delivered to it"
 
@@ -57,10 +67,6 @@ LATER_WRITES_TIMEOUT_SECONDS = 1.5  # Many stores retry once a second.
 class WriteFaultEvidence(msgspec.Struct, frozen=True):
     writes: dict[str, WriteCounts] = {}  # by node
     mapped_files: list[str] = []
-
-
-def is_write_fault(fault: Fault) -> bool:
-    return fault.family == "disk" and fault.kind in WRITE_FAULT_KINDS
 
 
 def names_write_fault(name: str) -> bool:
@@ -127,7 +133,7 @@ class _WriteFault:
         for node in self._nodes:
             node.allow_exit(self._fault.id)
             disks.begin_write_errors(node.name, error, self._fault.parameters["slow_ns"] / SECOND)
-        self._lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=WRITE_FAULT_MECHANISM)
+        self._lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="writes return an error")
         is_optional = self._fault.parameters.get(OPTIONAL_PARAMETER)
         timeout_seconds = FIRST_ERROR_TIMEOUT_SECONDS if is_optional else EFFECT_GRACE_SECONDS
         if self._wait_until(self._count_affected_writes, timeout_seconds):

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from splitbrain.checker.fate.record import Anomaly, Fate, LastResponse
 from splitbrain.harness.analysis.stale_read_roles import was_elected_during_operation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
+from splitbrain.harness.faults.catalog import get_fault_kind
 from splitbrain.harness.faults.step import LEADER_LINE, RECORDING_DELAY_NS, Effect, FaultStep, format_clause
-from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_KINDS
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.output import quote_exit
@@ -243,8 +243,8 @@ def _describe_circumstances(run: RunFiles, operation: RecordedOperation, steps: 
     in_force = [step for step in steps if step.spans(start_ns - RECORDING_DELAY_NS, end_ns)]
     disk_fault_ids = {step.fault_id for step in in_force if step.effect is Effect.DISK_ERROR and node in step.nodes}
     if disk_fault_ids and not operation.is_read:
-        is_write_fault = any(fault.id in disk_fault_ids and fault.kind in WRITE_FAULT_KINDS for fault in run.faults)
-        return " during that disk fault" if is_write_fault else " while its syncs failed"
+        kinds = [get_fault_kind(fault.family, fault.kind) for fault in run.faults if fault.id in disk_fault_ids]
+        return " during that disk fault" if any(kind.fails_writes for kind in kinds) else " while its syncs failed"
     cuts = [step for step in in_force if step.effect is Effect.CUT_OFF]
     cut_peers = {peer for step in cuts for peer in step.list_affected_peers(node)}
     if peers := list_unreachable_required_peers(run, node, sorted(cut_peers)):

@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import PurePath
 
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
+from splitbrain.harness.faults.catalog import get_fault_kind
 from splitbrain.harness.faults.step import FINAL_RESTART_ID, RECORDING_DELAY_NS, Effect, FaultStep
-from splitbrain.harness.faults.storage.write_faults import WRITE_FAULT_KINDS
 from splitbrain.harness.reports.causes.dependencies import list_backend_nodes, list_unreachable_required_peers
 from splitbrain.harness.reports.causes.experiment import Conclusion, read_experiment
 from splitbrain.harness.reports.causes.incident import (
@@ -102,7 +102,7 @@ class Suspects:
         self.needs_no_fault = experiment is not None and experiment.conclusion == Conclusion.NEEDS_NO_FAULT
         self._sufficient_ids = experiment.sufficient_fault_ids if experiment else ()
         self.sufficient_places = experiment.sufficient_places if experiment else ()
-        self._write_fault_ids = {fault.id for fault in run.faults if fault.kind in WRITE_FAULT_KINDS}
+        self._write_fault_ids = {each.id for each in run.faults if get_fault_kind(each.family, each.kind).fails_writes}
         self.victims = _find_victims(run, incident)
         self._roles = {run.role_of(node) for node in self.victims}
         self._peers = {node for node in run.nodes if run.role_of(node) in self._roles} | {incident.writer}

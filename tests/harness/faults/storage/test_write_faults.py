@@ -17,8 +17,8 @@ from splitbrain.harness.disk.write_errors import CAN_CUT_WRITES
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import find_scenario_problems
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.faults.catalog import can_faults_overlap
-from splitbrain.harness.faults.storage.write_faults import NO_AIO_ERROR_ARRIVED, is_write_fault
+from splitbrain.harness.faults.catalog import can_faults_overlap, get_fault_kind
+from splitbrain.harness.faults.storage.write_faults import NO_AIO_ERROR_ARRIVED
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import prepare_plan_adapter, run_plan
@@ -37,6 +37,10 @@ OUTCOMES = {
     "exit": ("pass", "deliberate exit of n1"),
     "segfault": ("violation", "SIGSEGV"),
 }
+
+
+def is_write_fault(fault):
+    return get_fault_kind(fault.family, fault.kind).fails_writes
 
 
 def build_fault(node_ids):
@@ -115,7 +119,7 @@ def test_builtin_store_survives_and_only_an_unexpected_fault_restarts_it_first(
     tmp_path, monkeypatch, cluster, is_expected
 ):
     if not is_expected:
-        monkeypatch.setattr(cluster_lifecycle, "is_write_fault", lambda _fault: False)
+        monkeypatch.setattr(cluster_lifecycle, "find_write_fault_ids", lambda _faults: set())
     faults = (build_fault(["n1", "n2", "n3"]),)
     plan = Plan(
         cluster=cluster, nodes=3, faults=("disk",), scheduled_faults=faults, seconds=15.0, rate=50.0, out=str(tmp_path)
