@@ -24,7 +24,7 @@ to give up. Any other exit is *plain*. A crash is set aside only on evidence, an
 **Unexplained.** The run is inconclusive, and asks the user to declare or mark the crash. A correct store may do this,
 but nothing shows that it had to:
 
-7. Anything but a memory error after a failed call. Under `memory` that too, since even the stack cannot grow.
+7. Anything but a memory error after a failed call. If memory ran out, that too: even the stack cannot grow.
 8. A plain exit at a start or during any fault, and SIGKILL from an unknown sender.
 9. An abort under `fails_fast`, about a timeout during a fault, or at a start without peers. On a hung disk, any abort
    that is no panic.
@@ -210,6 +210,7 @@ class _Setting:
         )
 
     def find_removal(self) -> Fault | None:
+        # If the cluster has made no change of its members, no node had a reason to leave.
         refused = {step.fault for step in self.log.faults.steps if step.evidence.get(MEMBERS_UNCHANGED)}
         for fault in self.log.schedule:
             removed = find_removed_nodes(self._steps.get(fault.id, ()))
@@ -240,9 +241,9 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> str | Non
             return f"a failpoint was set to crash it ({fault.id})"
     has_failed_writes = any(get_fault_kind(fault.family, fault.kind).fails_writes for fault in setting.exposures)
     if crash.kind is CrashKind.MEMORY_ERROR and has_failed_writes:
-        return None
+        return None  # Its log may well quote the failed write, which a pattern below would take for the cause.
     patterns = setting.log.nodes.logs.expected_patterns if setting.log.nodes.logs else ()
-    texts = crash.message, crash.lead_in, crash.name, crash.name_in_1_2
+    texts = crash.message, crash.lead_in, crash.name, crash.name_in_1_2  # Patterns may date from that release.
     if any(re.search(pattern, text) for pattern in patterns for text in texts):
         return DECLARED
     for fault in setting.failed_calls:
@@ -262,11 +263,12 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> str | Non
 
 
 def _find_excuse_for_giving_up(setting: _Setting, crash: CrashFacts) -> str | None:
-    """Applies the rules 4 and 5."""
+    """Applies the rules 4 and 5. A process that got SIGKILL has not given up, whatever its last words were."""
     if crash.kind not in {CrashKind.DELIBERATE_EXIT, CrashKind.ABORT} or crash.exit_signal == signal.SIGKILL:
         return None
     if fault := setting.find_removal():
         return f"it was being removed from the cluster ({fault.id})"
+    # An abort that merely mentions a lease may report a bug of leases, which clock faults are meant to find.
     if (crash.names(CLOCK) or (crash.is_plain and crash.names(LEASE))) and (clock := setting.describe_wrong_clock()):
         return clock
     if crash.is_plain and setting.failed_calls:
@@ -293,6 +295,7 @@ def _find_doubt(setting: _Setting, crash: CrashFacts) -> str | None:
         return "the cluster was not up yet"
     if not crash.is_certain_bug and crash.is_at_shutdown:
         return "the cluster was being shut down"
+    # Assertions often mention peers or locks, so only a network error casts doubt on an explicit one.
     may_have_waited = crash.names(NETWORK_ERROR) if crash.is_certain_bug else crash.may_name_obstacle
     if crash.is_starting and may_have_waited and crash.kind is not CrashKind.MEMORY_ERROR:
         return "the node was still starting"

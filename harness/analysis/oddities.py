@@ -18,7 +18,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 
-MIN_SILENT_REQUESTS = 3
+MIN_SILENT_REQUESTS = 3  # A healthy node may let a request or two time out, as during an election.
 
 
 def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
@@ -32,6 +32,7 @@ def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
 
 
 def _describe_failing_operations(log: RunLog) -> Iterator[str]:
+    """The final restart does not count as the last fault: it follows the load, and so would hide every failure."""
     heals = (step for step in log.faults.steps if step.phase == FaultPhase.HEALED)
     heal_ns = max((step.at for step in heals if not is_final_restart(log.fault_by_id(step.fault))), default=0)
     failures = Counter((op.workload, op.f) for op in log.operations.failed if op.at_ns > heal_ns)
@@ -69,7 +70,11 @@ def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:
 
 
 def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
-    """A write fault ends by killing its nodes, which would also end a deadlock."""
+    """A write fault ends by killing its nodes, which would also end a deadlock.
+
+    It reports its effect after waiting for later writes, when the disk works again. A node may refuse requests in that
+    time, so only timeouts suggest a hang.
+    """
     fault_ids = find_write_fault_ids(log.schedule)
     for step in log.faults.steps:
         if step.phase != FaultPhase.TOOK_EFFECT or step.fault not in fault_ids:
