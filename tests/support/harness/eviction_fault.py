@@ -12,6 +12,7 @@ from splitbrain.harness.faults.process.kill import heal_simulated_kill, inject_s
 EVICT = FaultType(
     name="evict",
     description="a node is evicted from its machine",
+    conditions=("evict", "kill"),
     kills_nodes=True,
     real=RealImplementation(kill_and_restart_nodes),
     simulated=SimulatedImplementation(inject_simulated_kill, heal_simulated_kill),
