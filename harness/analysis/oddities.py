@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES
 from splitbrain.harness.analysis.slumps import Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import find_write_fault_ids
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
-from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS, is_write_fault
+from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS
 from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
 from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.client_errors import list_most_frequent_errors
@@ -17,7 +18,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 
-MIN_SILENT_REQUESTS = 3
+MIN_SILENT_REQUESTS = 3  # A healthy node may let a request or two time out, as during an election.
 
 
 def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
@@ -31,6 +32,7 @@ def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
 
 
 def _describe_failing_operations(log: RunLog) -> Iterator[str]:
+    """The final restart does not count as the last fault: it follows the load, and so would hide every failure."""
     heals = (step for step in log.faults.steps if step.phase == FaultPhase.HEALED)
     heal_ns = max((step.at for step in heals if not is_final_restart(log.fault_by_id(step.fault))), default=0)
     failures = Counter((op.workload, op.f) for op in log.operations.failed if op.at_ns > heal_ns)
@@ -68,9 +70,14 @@ def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:
 
 
 def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
-    """A write fault ends by killing its nodes, which would also end a deadlock."""
+    """A write fault ends by killing its nodes, which would also end a deadlock.
+
+    It reports its effect after waiting for later writes, when the disk works again. A node may refuse requests in that
+    time, so only timeouts suggest a hang.
+    """
+    fault_ids = find_write_fault_ids(log.schedule)
     for step in log.faults.steps:
-        if step.phase != FaultPhase.TOOK_EFFECT or not is_write_fault(log.fault_by_id(step.fault)):
+        if step.phase != FaultPhase.TOOK_EFFECT or step.fault not in fault_ids:
             continue
         since_ns = step.at - round(LATER_WRITES_TIMEOUT_SECONDS * SECOND)
         events = [event for event in log.history if event["type"] != "invoke" and since_ns <= event["t"] <= step.at]
