@@ -35,6 +35,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     SIM_CHAOS_TYPES,
     TIMED_SIM_CHAOS_TYPES,
+    get_named_kind,
     list_all_fault_variants,
     parse_fault_type_from_name,
 )
@@ -48,7 +49,6 @@ from splitbrain.harness.faults.scheduling.aims import (
 )
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster, min_nodes_for_fault
 from splitbrain.harness.faults.storage.rot import BIT_ROT, REAL_ONLY_KINDS
-from splitbrain.harness.faults.storage.write_faults import names_write_fault
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -78,8 +78,9 @@ def validate_plan(plan: Plan) -> Plan:
         remove_skipped_workloads(plan.workloads, plan.skip_requests, are_named=True)
     if plan.cluster == "sim":
         _validate_simulated_builds(plan)
-        if write_fault := next(filter(names_write_fault, plan.faults), None):
-            raise UsageError(f"{write_fault} {NEEDS_REAL_NODES}")
+        for name in plan.faults:
+            if get_named_kind(name).needs_real_nodes:
+                raise UsageError(f"{name} {NEEDS_REAL_NODES}")
     if not plan.workloads:
         raise UsageError("no workload was given; `splitbrain list workloads` shows them")
     if not FOLDER_NAME_PATTERN.fullmatch(plan.name):

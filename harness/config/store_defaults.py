@@ -30,8 +30,10 @@ from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.faults.admin.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
+    POWER_CUTTING_TYPES,
     SCHEDULABLE_TYPES,
     expand_short_fault_name,
+    get_named_kind,
     list_all_fault_variants,
     parse_fault_type_from_name,
     yield_names_to_custom_faults,
@@ -49,7 +51,6 @@ from splitbrain.harness.faults.scheduling.aims import (
 )
 from splitbrain.harness.faults.storage.disk import DISK, DISK_ERROR_KINDS
 from splitbrain.harness.faults.storage.power import POWER
-from splitbrain.harness.faults.storage.write_faults import names_write_fault
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
@@ -298,11 +299,12 @@ def _exclude_power_cuts_from_chaos(
     # cuts the power of n2 only, and must not turn on power cuts for the other nodes.
     unaimed_names = [name for name in faults if not does_fault_name_specify_target(name, topology)]
     named_types = {name[1:] if name.startswith("-") else parse_fault_type_from_name(name) for name in unaimed_names}
-    excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
+    excluded_types = [fault_type for fault_type in POWER_CUTTING_TYPES if fault_type not in named_types]
     if excluded_types:
-        left_out = " and ".join(descriptions[fault_type] for fault_type in excluded_types)
+        left_out = " and ".join(descriptions.get(name, f"{name} faults") for name in excluded_types)
         log_message(f"chaos leaves out {left_out}: with these settings, the store does not promise to survive them")
-    if any(map(names_write_fault, unaimed_names)):  # Naming one of these must not turn on the kinds that cut the power.
+    # Naming a write fault must not turn on the kinds that cut the power.
+    if any(get_named_kind(name).fails_writes for name in unaimed_names):
         sync_faults = [f"{DISK.name}:{kind}" for kind in DISK_ERROR_KINDS]
         excluded_types += [name for name in sync_faults if f"-{name}" not in faults]
     return (*faults, *(f"-{fault_type}" for fault_type in excluded_types))

@@ -69,11 +69,6 @@ class WriteFaultEvidence(msgspec.Struct, frozen=True):
     mapped_files: list[str] = []
 
 
-def names_write_fault(name: str) -> bool:
-    """Takes a name such as `disk:no-space-all` or `disk:db:no-space-one`."""
-    return name.startswith("disk:") and name.rpartition(":")[2] in WRITE_FAULT_VARIANTS
-
-
 def sample_write_fault(variant: str, rng: Random) -> SampledFault:
     kind, _, target = variant.rpartition("-")
     duration_ms, delay_ms = rng.choice(ERROR_DURATIONS_MS), rng.choice(ERROR_DELAYS_MS)
