@@ -172,20 +172,15 @@ def run_store_test(
         _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
     _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule, jobs)
     budget_seconds = parse_budget_seconds(budget)
-    node_counts, addresses = parse_node_counts(nodes), split_comma_option(at)
     spec = RunSpec(
         system=system,
         cluster=cluster,
-        nodes=len(addresses) or node_counts.total_or(DEFAULT_PLAN.nodes),
-        role_counts=node_counts.by_role,
-        at=addresses,
+        at=split_comma_option(at),
         i_own=split_comma_option(i_own),
         faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
         seconds=seconds,
         rate=rate,
         concurrency=concurrency,
-        skip_requests=split_comma_option(skip_requests),
-        vary_load=(split_comma_option(vary_load) or (NONE,)) if vary_load else (),
         seed=secrets.randbelow(2**31) if seed is None else seed,
         build=build,
         options=tuple(options),
@@ -198,7 +193,7 @@ def run_store_test(
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    spec = _load_user_files(spec, context, workload, schedule)
+    spec = _complete_spec(spec, context, nodes, workload, schedule, skip_requests, vary_load)
     if seeds is None and budget is None:
         _run_once_and_exit(spec, json=json, with_properties=promises)
     seed_range = range(spec.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
@@ -208,8 +203,18 @@ def run_store_test(
     _run_series_and_exit(SeedSeries(runs, spec, seed_range, jobs, keep_going, not skip_experiments), json=json)
 
 
-def _load_user_files(spec: RunSpec, context: typer.Context, workload: str, schedule: str) -> RunSpec:
-    """Adds the workloads and the schedule, which may come from the user's files. Validates the spec."""
+def _complete_spec(
+    spec: RunSpec, context: typer.Context, nodes: str, workload: str, schedule: str, skip_requests: str, vary_load: str
+) -> RunSpec:
+    """Adds the nodes, and the load and the schedule, which may come from the user's files. Validates the spec."""
+    node_counts = parse_node_counts(nodes)
+    spec = replace(
+        spec,
+        nodes=len(spec.at) or node_counts.total_or(spec.nodes),
+        role_counts=node_counts.by_role,
+        skip_requests=split_comma_option(skip_requests),
+        vary_load=(split_comma_option(vary_load) or (NONE,)) if vary_load else (),
+    )
     spec = record_settings_given_by_user(
         copy_spec_with_workloads(spec, split_comma_option(workload)), find_settings_given_by_user(context)
     )

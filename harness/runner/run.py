@@ -104,9 +104,9 @@ def run_plan(
     search_history, steering = None, Steering()
     if use_search_memory and should_track_faults_across_runs(allowed):
         search_history = history_file.load_tried_fault_counts(allowed)
-    if search_history and spec.varies_settings:
+    if search_history and allowed.varies_settings:
         steering = choose_steering(allowed, search_history, known, adapter.capabilities.varied, opens_night=opens_night)
-    if steering.settings:  # That is another store, which may allow other things.
+    if steering.settings:  # What the store allows may depend on its settings.
         adapter, fit = set_up_store(spec, SilentProgress(), apply_steered_settings(fit.varied_options, steering))
     load = choose_load_variation(make_plan(spec, fit), search_history or SearchHistory(), steering)
     choices = SearchChoices(steering, load)
