@@ -7,6 +7,8 @@
 Each part is made from the earlier ones, and none is changed afterwards. `make_plan` lays them over one another. The
 result is flat, because that is the format of run.json and of scenarios, and because the loop and the analysis do not
 care who decided a setting.
+
+A campaign stores each spec as a plan in which nothing else is decided yet, so a `Plan` is also a `RunSpec`.
 """
 
 from __future__ import annotations
@@ -76,7 +78,7 @@ class LoadVariation(msgspec.Struct, frozen=True):
 
 
 class SearchChoices(msgspec.Struct, frozen=True):
-    """What the search chose in the light of earlier runs. Only chaos on real nodes makes any choices."""
+    """What the search chose in the light of earlier runs. Without chaos on real nodes, it is empty."""
 
     steering: Steering = Steering()
     load: LoadVariation = LoadVariation()
@@ -153,7 +155,10 @@ class Plan(RunSpec, frozen=True):
         return is_unchanged or field in self.fields_set_by_roles
 
     def as_requested(self) -> RunSpec:
-        """Returns the spec that this plan was made from, without its output folder and a schedule's settings."""
+        """Undoes the store's and the search's decisions, as far as the plan records them, and drops the output folder.
+
+        A Compose file's cluster, the adapter's workload files and its exclusions from chaos remain.
+        """
         fitted = {"promises", "varied_options"}.difference(self.explicit_fields).union(self.fields_set_by_roles)
         spec = RunSpec(**{name: getattr(self, name) for name in RunSpec.__struct_fields__ if name not in fitted})
         return msgspec.structs.replace(

@@ -92,7 +92,9 @@ OPT_IN_VARIANTS = tuple(
 
 NODE_KILLING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.kills_nodes)
 
-POWER_CUTTING_TYPES = tuple(name for name, each in FAULT_TYPES.items() if POWER.name in (name, *each.conditions))
+POWER_CUTTING_TYPES = tuple(
+    name for name, each in FAULT_TYPES.items() if each.cuts_power or POWER.name in each.conditions
+)
 
 DATA_LOSING_TYPES = frozenset(name for name, fault_type in FAULT_TYPES.items() if fault_type.needs_durable_store)
 

@@ -15,10 +15,10 @@ from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.progress import SilentProgress
 
 ADAPTER = """
-from splitbrain.systems import System
+from splitbrain.systems import Role, System
 
 class Store(System):
-    port = 7000
+    roles = {"db": Role(port=7000, count=3, clients=True)}
     faults = "chaos"
     settings = {"sync": "yes"}
     varied = {"sync": ("yes", "no")}
