@@ -66,6 +66,7 @@ class Delay(NamedTuple):
     excuse: str | None = None  # how the machine explains it
     doubt: str | None = None  # why the store may be right all the same
     has_ended: bool = True  # False if the store was not seen to recover
+    until_ns: int = 0  # If this is set, the delay lies somewhere between `start_ns` and then.
 
     def describe(self) -> str:
         return f"{self.subject} for at least {self.length_ns / SECOND:.1f} s, from {self.start_ns / SECOND:.1f} s on"
@@ -100,7 +101,7 @@ def list_late_recoveries(log: RunLog, slumps: SlumpDetector) -> list[Delay]:
     for slump in slumps.list_open_slumps():
         delays += (delay._replace(has_ended=False) for delay in _iter_late_parts(log, slump))
     if (length_ns := log.recovery.outage_ns.get("reads", 0)) > log.max_outage_ns:
-        delays.append(Delay("reads failed", log.recovery.start_ns, length_ns))
+        delays.append(Delay("reads failed", log.recovery.start_ns, length_ns, until_ns=NEVER_NS))
     return [_add_excuse(log, delay) for delay in delays]
 
 
@@ -125,11 +126,12 @@ def _add_excuse(log: RunLog, delay: Delay) -> Delay:
     if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `fair_share` has judged the machine.
         return delay
     period = delay.start_ns, delay.start_ns + delay.length_ns
-    if not (excuse := explain_delay(log, *period, log.max_outage_ns)):
+    stall_ns = measure_stall_ns(log, delay.start_ns, max(period[1], delay.until_ns))
+    if not (excuse := explain_delay(log, *period, log.max_outage_ns, stall_ns)):
         return delay._replace(doubt=delay.doubt or doubt_delay(log, *period, log.max_outage_ns))
     # A busy machine slows down only a node that is working. One that sleeps would have been late on any machine.
     idle_ns = min((measure_idle_ns(log, node, *period) for node in delay.starting_nodes), default=0)
-    if idle_ns > log.max_outage_ns and not measure_stall_ns(log, *period):
+    if idle_ns > log.max_outage_ns and not stall_ns:
         return delay._replace(doubt=f"{excuse}, although the store was idle for {idle_ns / SECOND:.0f} s of that time")
     return delay._replace(excuse=excuse)
 
@@ -154,7 +156,8 @@ def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
             node = nodes[0] if len(nodes) == 1 else ""
             subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
             has_ended = recovery.end.phase == FaultPhase.HEAL_CONFIRMED
-            yield Delay(subject, recovery.heal.at, recovery.calm_ns, node, tuple(nodes), has_ended=has_ended)
+            delay = Delay(subject, recovery.heal.at, recovery.calm_ns, node, tuple(nodes), has_ended=has_ended)
+            yield delay._replace(until_ns=recovery.end.at)
 
 
 def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:

@@ -13,8 +13,8 @@ correct store. For example, a store takes 40 s to recover, and 20 s are allowed:
 | 3 | 2.5 | 1 | is in doubt, and so is an unexplained failure at most |
 | 1 | 0.5 | 1 | counts against the store |
 
-A *stall* is a time in which Splitbrain itself did not get to run. One of 3 s adds 12 s to the allowed time, unless it
-ended more than 12 s before that time began. Any other stall in the run is only a doubt.
+A *stall* is a time in which Splitbrain itself did not get to run. One of 3 s adds 12 s to the allowed time, if it was
+during the delay or at most 12 s before it. Any other stall in the run is only a doubt.
 """
 
 from __future__ import annotations
@@ -67,9 +67,12 @@ def _measure_whole_load(log: RunLog, start_ns: int, end_ns: int) -> float:
     return fmean([load for at_ns, load in log.machine.loads if start_ns <= at_ns <= end_ns] or [0])
 
 
-def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str | None:
-    """Returns how the machine explains that something took from `start_ns` to `end_ns`, and not `allowed_ns`."""
-    stall_ns, slowdown = measure_stall_ns(log, start_ns, end_ns), measure_slowdown(log, start_ns, end_ns)
+def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int, stall_ns: int = 0) -> str | None:
+    """Returns how the machine explains that something took from `start_ns` to `end_ns`, and not `allowed_ns`.
+
+    `stall_ns` is a stall that counts in any case, if the exact time of the delay is not known.
+    """
+    stall_ns, slowdown = stall_ns or measure_stall_ns(log, start_ns, end_ns), measure_slowdown(log, start_ns, end_ns)
     if stall_ns and end_ns - start_ns <= allowed_ns * slowdown + STALL_REACH * stall_ns:
         return f"this machine stalled for {stall_ns / SECOND:.0f} s"
     if slowdown > 1 and end_ns - start_ns <= allowed_ns * slowdown:

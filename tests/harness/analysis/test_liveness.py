@@ -336,6 +336,17 @@ def test_stall_explains_a_late_restart_only_if_it_was_near(stall_seconds, failur
     assert not any(each.is_failure for each in analyze_run(log).findings)
 
 
+def test_stall_explains_a_late_restart_that_had_to_wait_for_another_fault():
+    class LateNode(StallingStore):
+        def heal(self, fault):
+            self.port_seconds = 14 if fault == "kill-1" else 0
+            super().heal(fault)
+
+    faults = kill(4, 5), replace(kill(4, 14, number=2), targets=("n3",))
+    analysis = analyze_run(record(LateNode(15, fail_at_n2(unreachable, end=19)), faults, seconds=30))
+    assert (analysis.outcome, any(each.is_failure for each in analysis.findings)) == ("inconclusive", False)
+
+
 @pytest.mark.parametrize("own_load, failures", [(0.5, []), (3.5, ["slow"])])
 def test_store_that_spins_does_not_excuse_itself(tmp_path, own_load, failures):
     log = record(Store(fail_share(1, end=HEAL_SECONDS + 5)), load=4.0, seconds=12)
