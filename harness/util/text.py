@@ -16,7 +16,7 @@ MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])"
 QUOTED_NAME = re.compile(r"(?<![^\s(])(`[\w./* -]+`)(?![\w`])")
 # GitHub links `#12` to an issue and notifies `@name`, even after a backslash. It does neither in inline code.
 GITHUB_REFERENCES = re.compile(
-    r"((?:(?<![\w/.-])[\w.-]+/[\w.-]+#\d+|(?<!\w)#\d+|(?<!\w)@[A-Za-z0-9][\w-]*(?:/[\w-]+)?)(?:#\d+)*\b)"
+    r"((?:(?<![\w/.-])[\w.-]+/[\w.-]+#\d+|(?<![\w/])#\d+|(?<![\w/])@[A-Za-z0-9][\w-]*(?:/[\w-]+)?)(?:#\d+)*\b)"
 )
 
 # GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both forms.

@@ -42,11 +42,13 @@ def write_campaign_outputs(report: CampaignReport) -> None:
 
 def withdraw_campaign_outputs(report: CampaignReport) -> None:
     """Makes the files say that the campaign has not ended. They are removed first, which works on a full disk too."""
-    for name in ("junit.xml", "summary.md", "index.html", SUMMARY_FILE):
+    folder, nights_page = report.folder, report.folder.parent / NIGHTS_PAGE
+    for path in (*(folder / name for name in ("junit.xml", "summary.md", "index.html", SUMMARY_FILE)), nights_page):
         with contextlib.suppress(OSError):
-            (report.folder / name).unlink()
+            path.unlink()
     with contextlib.suppress(OSError):
         write_campaign_outputs(replace(report, ended=False))
+        write_atomically(nights_page, render_nights_page(folder.parent))
 
 
 def _summarize_night(report: CampaignReport, groups: list[GroupSummary], night: NightOverview) -> CampaignSummary:

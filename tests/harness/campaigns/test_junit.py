@@ -121,6 +121,7 @@ def test_no_file_shows_a_pass_if_the_command_fails_on_a_full_disk(tmp_path, fill
         run_fake_campaign(tmp_path, FakeRunner(), ONE_RUN)
     (folder,) = tmp_path.glob("x-*")
     assert not (folder / "findings.json").exists()
+    assert not any("Nothing failed" in page.read_text() for page in tmp_path.glob("nights.html"))
     for name in ("junit.xml", "summary.md", "index.html"):
         assert not (folder / name).exists() if stays_full else "has not ended" in (folder / name).read_text()
 

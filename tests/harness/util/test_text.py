@@ -32,6 +32,7 @@ def test_count_accepts_an_irregular_plural() -> None:
         ("Fix #12 (org/kv#3), thanks @ann-b and @org/team", "Fix `#12` (`org/kv#3`), thanks `@ann-b` and `@org/team`"),
         ("#1#2 `#3` \\@a", r"`#1#2` \``#3`\` \\`@a`"),
         ("term # falls, a@b.test, http://x.test/a/b#12", "term # falls, a@b.test, http://x.test/a/b#12"),
+        ("http://x.test/@ann/post, http://x.test/a/#3", "http://x.test/@ann/post, http://x.test/a/#3"),
         ("two\nlines and \x1b[31m", r"two lines and \\x1b[31m"),
     ],
 )
