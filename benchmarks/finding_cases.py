@@ -97,6 +97,21 @@ S3_ADAPTERS = Path(__file__).parents[1] / "examples" / "s3"
 POSTGRESQL_MERGE = Signature(checks=frozenset({"history"}))
 
 
+REACHABLE = "reachable"  # names the planted cases without the following
+UNREACHABLE_BUGS = frozenset(
+    {
+        # These need a change of members, which the adapter lacks.
+        *("joint-one-majority", "config-at-commit", "change-before-noop", "two-changes"),
+        *("removed-leader-counts-itself", "learner-counted", "config-not-rolled-back"),
+        # These need transfers of the leadership or transactions, which it lacks too.
+        *("transfer-to-lagging", "timeout-now-of-the-past", "lease-survives-transfer"),
+        *("bank-check-before-log", "txn-in-two-entries"),
+        # These need a wiped disk, or nodes with different settings.
+        *("wiped-node-votes", "follows-wiped-leader", "lease-by-own-timeout", "sessions-by-own-limit"),
+    }
+)
+
+
 def planted_cases() -> list[Case]:
     control = Case("correct", Group.PLANTED, BLACK_BOX_ADAPTER, 3, (ANY_PLANTED_BUG,), is_control=True)
     names = [name for name, bug in BUGS.items() if not bug.workload]  # The adapter has only the basic operations.
@@ -177,7 +192,9 @@ CASES = (
 
 def select_cases(names: Sequence[str]) -> list[Case]:
     """Returns the named cases and groups, or all cases if there are no names. Raises ValueError for an unknown name."""
-    known_names = {*Group, *(case.name for case in CASES)}
+    known_names = {*Group, REACHABLE, *(case.name for case in CASES)}
     if unknown := [name for name in names if name not in known_names]:
         raise ValueError(f"no such case: {', '.join(unknown)}; --list prints the names")
+    if REACHABLE in names:
+        names = [*names, *(case.name for case in planted_cases() if case.name not in UNREACHABLE_BUGS)]
     return [case for case in CASES if not names or case.name in names or case.group in names]

@@ -1,8 +1,9 @@
 """Measures which bugs `run --faults chaos --budget` finds on real nodes, from outside.
 
 There are two groups of cases: `planted`, the built-in store's planted bugs behind a black-box adapter, and `known`,
-bugs in released versions of other stores. Each has correct builds as controls. Every finished try is
-appended to a journal, so the same command continues an interrupted measurement.
+bugs in released versions of other stores. Each has correct builds as controls. `reachable` leaves out the planted bugs
+that need what the adapter lacks. Every finished try is appended to a journal, so the same command continues an
+interrupted measurement.
 
 Exit status: 0 done, 1 a control showed a bug, 2 wrong usage, 3 interrupted, or cases were skipped.
 """
@@ -31,6 +32,7 @@ from benchmarks.releases import DEBIAN_MIRROR, InstallError, install
 from splitbrain.harness.cache_directory import cache_folder
 
 DEFAULT_BUDGET_SECONDS = {Group.PLANTED: 120.0, Group.KNOWN: 600.0}
+EARLY_SECONDS = 60
 CONTROL_FAILED, INCOMPLETE = 1, 3
 
 
@@ -53,6 +55,7 @@ class Total(msgspec.Struct):
 
     bugs: int  # that were measured
     mean_found: float  # the sum of each bug's share of successful tries
+    mean_found_early: float  # likewise, for tries that had ended by `EARLY_SECONDS`
     found_in_most_tries: int
     control_tries: int
     control_tries_with_violation: int
@@ -79,7 +82,7 @@ def positive_integer(text: str) -> int:
 def make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("names", nargs="*", metavar="NAME", help="cases, or the groups planted and known; default: all")
+    add("names", nargs="*", metavar="NAME", help="cases, or the groups planted, reachable and known; default: all")
     add("--revision", help="measure this git revision of Splitbrain; default: the files of this clone")
     add("--budget", type=positive_number, metavar="SECONDS", help="of each try; default: 120 if planted, 600 if known")
     add("--tries", type=positive_integer, default=1, help="independent searches for each case; default: 1")
@@ -210,7 +213,7 @@ def searches_by_case(searches: Sequence[Search]) -> dict[Case, list[Search]]:
 def compute_totals(searches: Sequence[Search]) -> dict[Group, Total]:
     totals: dict[Group, Total] = {}
     for case, tries in searches_by_case(searches).items():
-        total = totals.setdefault(case.group, Total(0, 0.0, 0, 0, 0))
+        total = totals.setdefault(case.group, Total(0, 0.0, 0.0, 0, 0, 0))
         if case.is_control:
             started = [search for search in tries if search.refusal is None]
             total.control_tries += len(started)
@@ -219,6 +222,8 @@ def compute_totals(searches: Sequence[Search]) -> dict[Group, Total]:
         share = sum(search.bug is not None for search in tries) / len(tries)
         total.bugs += 1
         total.mean_found += share
+        early = [search for search in tries if search.bug and search.wall_seconds <= EARLY_SECONDS]
+        total.mean_found_early += len(early) / len(tries)
         total.found_in_most_tries += share > 0.5
     return totals
 
@@ -258,7 +263,7 @@ def format_measurement(measurement: Measurement) -> str:
     for group, total in measurement.totals.items():
         lines.append(
             f"- {group} bugs, revision {measurement.revision}: {total.mean_found:.1f} of {total.bugs} found per try,"
-            f" {total.found_in_most_tries} in most tries;"
+            f" {total.mean_found_early:.1f} within {EARLY_SECONDS} s, {total.found_in_most_tries} in most tries;"
             f" {total.control_tries_with_violation} of {total.control_tries} tries of controls had a violation"
         )
     return "\n".join(lines)

@@ -8,7 +8,8 @@ import sys
 import pytest
 
 from benchmarks import finding_power, releases
-from benchmarks.finding_cases import select_cases
+from benchmarks.finding_cases import UNREACHABLE_BUGS, select_cases
+from benchmarks.finding_search import Search, Violation
 from benchmarks.releases import InstallError
 from splitbrain.harness.diagnosis.findings import Finding
 
@@ -83,6 +84,19 @@ def test_a_measurement_continues_with_the_missing_tries_even_after_a_torn_journa
     assert result["totals"]["planted"]["mean_found"] == 0.5
     _, _, result = measure("quorum-half --budget 2", [PASS])
     assert result["totals"]["planted"]["mean_found"] == 0
+
+
+def test_a_bug_counts_as_found_early_only_within_the_first_minute():
+    bug = Violation("exit", "", "")
+    tries = [(20, bug), (200, bug), (30, None), (300, None)]
+    searches = [Search("quorum-half", 1, 300, 100, seconds, bug=found) for seconds, found in tries]
+    (total,) = finding_power.compute_totals(searches).values()
+    assert (total.mean_found, total.mean_found_early) == (0.5, 0.25)
+
+
+def test_reachable_cases_are_the_planted_ones_without_the_listed_bugs():
+    planted, reachable = ({case.name for case in select_cases([name])} for name in ("planted", "reachable"))
+    assert (planted - reachable, reachable - planted) == (UNREACHABLE_BUGS, set())
 
 
 def test_a_violation_of_the_correct_build_fails_the_measurement(measure):
