@@ -52,7 +52,7 @@ from splitbrain.harness.faults.scheduling.aims import (
     does_fault_name_specify_target,
     expand_fault_name_per_target,
 )
-from splitbrain.harness.record.calm_periods import measure_calm_ns
+from splitbrain.harness.record.calm_periods import list_times_without_majority, measure_calm_ns
 from splitbrain.harness.record.client_errors import FailedOperation
 from splitbrain.harness.record.failover import find_leader_isolation_period, isolates_leader
 from splitbrain.harness.record.fault_history import (
@@ -404,7 +404,7 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
             advice = ADVICE_FEWER_FAULTS
         else:
             advice = _advise_on_load(log, kind, start_ns, log.times.faults_end_ns)
-        failed = _list_failures(log, kind, start_ns, planned_end_ns) if is_frequent and count < minimum else []
+        failed = _list_needless_failures(log, kind, start_ns, planned_end_ns) if is_frequent and count < minimum else []
         failure = _suspect_refusals(log, failed, count + len(failed)) and "under-faults"
         name = f"{_format_operation_kind(kind)} operations answered under faults"
         yield _minimum_count_criterion(name, minimum, count, advice, failure), is_frequent
@@ -456,6 +456,13 @@ def _list_failures(log: RunLog, kind: OperationKind, after_ns: int, until_ns: in
         for op in log.operations.failed
         if (op.workload, op.f) == kind and after_ns < op.at_ns <= until_ns and not op.succeeded_later
     ]
+
+
+def _list_needless_failures(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> list[FailedOperation]:
+    """A store need not serve without a majority. Whether its nodes came back in time is for `liveness.py` to judge."""
+    times = list_times_without_majority(log)
+    failed = _list_failures(log, kind, after_ns, until_ns)
+    return [op for op in failed if not any(start_ns <= op.at_ns <= end_ns for start_ns, end_ns in times)]
 
 
 def _suspect_refusals(log: RunLog, failed: Sequence[FailedOperation], request_count: int) -> str:

@@ -97,6 +97,17 @@ def has_lost_majority(log: RunLog, down: Collection[str]) -> bool:
     return any(2 * len(set(down).intersection(role.nodes)) >= len(role.nodes) for role in log.plan.topology.roles)
 
 
+def list_times_without_majority(log: RunLog) -> list[tuple[int, int]]:
+    """Returns when a single fault could keep a majority down: from its request until its nodes were back."""
+    times = []
+    for fault in log.schedule:
+        fault_type, steps = FAULT_TYPES[fault.family], log.steps_by_phase(fault.id).values()
+        nodes = {node for step in steps for node in step.resolved.get("nodes", ())}
+        if fault_type.can_cause_outage and not fault_type.rolling and has_lost_majority(log, nodes):
+            times.append((min(step.at for step in steps), max(step.at for step in steps)))
+    return times
+
+
 def _list_outages(log: RunLog) -> list[RecordedExit]:
     without_outage = {EventKind.WORKER_CRASHED, EventKind.CRASHED_AT_SHUTDOWN}
     return [each for each in log.nodes.recorded_exits if each.event.kind not in without_outage]

@@ -552,6 +552,16 @@ def test_store_that_serves_nothing_under_its_faults_is_not_idle(share, failures)
     assert list({each.rule for each in analyze_run(log).findings if each.is_failure}) == failures
 
 
+@pytest.mark.parametrize("nodes, failures", [(["n2"], {"under-faults"}), (["n2", "n3"], set())])
+def test_store_need_not_serve_while_a_fault_has_taken_its_majority(nodes, failures):
+    log = record(Store(fail_share(1, kinds=("read", "write", "cas"), start=2, end=9.9)), (kill(2, 10),), seconds=10)
+    log.faults.types = ("kill",)
+    log.faults.steps = [replace(step, resolved={**step.resolved, "nodes": nodes}) for step in log.faults.steps]
+    analysis = analyze_run(log)
+    assert analysis.outcome == "inconclusive"
+    assert {each.rule for each in analysis.findings if each.is_failure} == failures
+
+
 @pytest.mark.parametrize(
     "phase, load, expected",
     [
