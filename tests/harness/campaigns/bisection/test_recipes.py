@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.bisection.recipes import RealReplays, cut_scenario, delete_runs_without_failure
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.util.units import SECOND
@@ -54,6 +55,7 @@ def test_cut_keeps_the_earlier_faults_as_they_were():
 def test_adapter_is_not_checked_again():
     recipe = RealReplays(SCENARIO, keeps_passes=True)
     assert recipe.make_plan("abc").skip_adapter_check
+    assert "request" not in ADAPTER_CHECK_SKIPPED_WARNING  # These runs show it, although the user has made none.
 
 
 def test_only_runs_without_a_failure_are_deleted(tmp_path):
