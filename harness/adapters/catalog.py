@@ -301,30 +301,43 @@ def _split_command(command: str) -> list[str]:
         raise UsageError(f"{command!r} is not a command: {error}") from error
 
 
+class CodeUnderTest(msgspec.Struct, frozen=True):
+    digest: str
+    custom_faults: tuple[str, ...] = ()
+
+
 def fingerprint_code_under_test(
     adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
 ) -> str:
-    """Returns a hash of the code under test. Raises the same errors as `find_and_set_up_adapter`.
+    return inspect_code_under_test(adapter_name, build, cluster, print_message, options).digest
+
+
+def inspect_code_under_test(
+    adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
+) -> CodeUnderTest:
+    """Loads the adapter, builds its store and hashes both. Raises the same errors as `find_and_set_up_adapter`.
 
     For the built-in store, the hash covers the node's modules. For other stores, it covers the adapter, the modules
     that the adapter imports, and the store's programs or image.
     """
     if adapter_name == BUILTIN:
-        return str(resolve_build(build, cluster).facts["digest"])
+        return CodeUnderTest(str(resolve_build(build, cluster).facts["digest"]))
     image_name = parse_image_build_option(build, cluster)
     image_id = look_up_image_id(image_name) if image_name else ""
     choice = _choose_adapter(adapter_name, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
     choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_id))
+    custom_faults = tuple(loaded.capabilities.custom_faults)
     if loaded.capabilities.compose:
         _, deployment = load_compose_file_and_build_images(choice, loaded.capabilities, image_name, print_message)
-        return _hash_files(loaded.sources, deployment.compute_digest())
+        return CodeUnderTest(_hash_files(loaded.sources, deployment.compute_digest()), custom_faults)
     if image_id:
-        return _hash_files(loaded.sources, image_id)
+        return CodeUnderTest(_hash_files(loaded.sources, image_id), custom_faults)
     # The hash of the store's sources has the form "TRACKED+UNTRACKED". Use only the first part, which covers the files
     # that git tracks. Otherwise, a log file written into the store's repository would look like a code change.
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
-    return _hash_files([*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)], tracked_digest)
+    files = [*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)]
+    return CodeUnderTest(_hash_files(files, tracked_digest), custom_faults)
 
 
 def find_and_set_up_adapter(

@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
-from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
+from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.bisection.night import NightBisections
 from splitbrain.harness.campaigns.bisection.slowdown_runner import make_comparison_plan
@@ -55,6 +55,7 @@ from splitbrain.harness.campaigns.output.writer import withdraw_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import hide_plan_secrets
 from splitbrain.harness.diagnosis.failure import Failure
@@ -66,6 +67,8 @@ from splitbrain.harness.util.progress import ProgressReporter
 
 HASHED_PACKAGES = ("harness", "checker", "workloads")
 EXPERIMENTS_SHARE = 1 / 3  # of the time after the comparisons; they get more if the bisections end early
+
+StoreKey = tuple[str, str, str, tuple[str, ...]]  # system, build, cluster and settings
 
 
 def run_campaign(
@@ -97,7 +100,9 @@ def run_campaign(
     for cell in cells:
         if cell.against:
             validate_builds_and_make_run_plan(_build_comparison_spec(cell, out), progress)
-    digest = _compute_campaign_digest(cells, progress)
+    stores = _inspect_stores(cells, progress)
+    _validate_cells(campaign.name, cells, stores)
+    digest = _compute_campaign_digest(cells, stores)
     if any(cell.plan != hide_plan_secrets(cell.plan) for cell in cells):
         # The adapters are loaded now, and what looked like a secret is a declared choice.
         cells = expand_campaign(campaign, file, campaign.name)
@@ -226,18 +231,35 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     return report
 
 
-def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) -> str:
-    """Returns a hash of the campaign's configurations, the code under test and the harness.
+def _get_store_key(cell: Cell) -> StoreKey:
+    return cell.plan.system, cell.plan.build, cell.plan.cluster, cell.plan.options
 
-    An interrupted campaign is resumed only if this hash is unchanged. Raises an error if one of the configurations
-    cannot run on this machine.
-    """
-    targets = sorted({(cell.plan.system, cell.plan.build, cell.plan.cluster, cell.plan.options) for cell in cells})
-    store_digests = []
-    for system, build, cluster, options in targets:
-        store_digest = fingerprint_code_under_test(system, build, cluster, progress.print_message, options)
-        store_digests.append((system, build, cluster, options, store_digest))
+
+def _inspect_stores(cells: Sequence[Cell], progress: ProgressReporter) -> dict[StoreKey, CodeUnderTest]:
+    stores = {}
+    for key in sorted({_get_store_key(cell) for cell in cells}):
+        system, build, cluster, options = key
+        stores[key] = inspect_code_under_test(system, build, cluster, progress.print_message, options)
+    return stores
+
+
+def _validate_cells(campaign_name: str, cells: Sequence[Cell], stores: Mapping[StoreKey, CodeUnderTest]) -> None:
+    """Raises an error if a configuration cannot run on this machine, or names a fault that its adapter lacks."""
     for cell in cells:
         ensure_open_file_limit_suffices(cell.plan)
+        if cell.scenario:  # It runs its recorded faults, whatever its plan names.
+            continue
+        try:
+            validate_custom_fault_names(cell.plan.system, stores[_get_store_key(cell)].custom_faults, cell.plan.faults)
+        except UsageError as error:
+            raise UsageError(f"the campaign {campaign_name}: {error}") from error
+
+
+def _compute_campaign_digest(cells: Sequence[Cell], stores: Mapping[StoreKey, CodeUnderTest]) -> str:
+    """Returns a hash of the campaign's configurations, the code under test and the harness.
+
+    An interrupted campaign is resumed only if this hash is unchanged.
+    """
+    store_digests = [(*key, store.digest) for key, store in stores.items()]
     content = msgspec.json.encode([cells, store_digests, hash_source_files(PROJECT_ROOT, HASHED_PACKAGES)])
     return hashlib.sha256(content).hexdigest()[:16]

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -215,7 +216,7 @@ def test_campaign_starts_over_if_its_matrix_or_code_has_changed(
     if change == "matrix":
         campaign = replace(campaign, matrix=(Matrix(seeds=(1, 2, 3)),))
     elif change == "build":
-        monkeypatch.setattr(campaign_module, "fingerprint_code_under_test", lambda *_: "0123456789ab")
+        monkeypatch.setattr(campaign_module, "inspect_code_under_test", lambda *_: CodeUnderTest("0123456789ab"))
     elif change == "harness":
         monkeypatch.setattr(fake_campaign, "hash_source_files_once", lambda *_: "0123456789ab")
     runner = FakeRunner()

@@ -12,6 +12,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import campaign_outcome, job_dispatcher, samples
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
@@ -354,7 +355,7 @@ def test_row_with_another_build_leaves_a_row_its_rate(tmp_path, faults, is_added
         seen = itertools.count()
         return lambda _, plan: ([STALE] * (plan.build == "git:HEAD" and next(seen) < count), {})
 
-    with patch.object(campaign_module, "fingerprint_code_under_test", lambda *_: ""):
+    with patch.object(campaign_module, "inspect_code_under_test", lambda *_: CodeUnderTest("")):
         run_scripted_night(tmp_path, fail_in(1), *first)
         mark(tmp_path)
         report = run_scripted_night(tmp_path, fail_in(2), *second)
