@@ -67,6 +67,7 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
         untested=list_untested(report),
         unseen_situations=list_unseen_situations(report),
         caveats=summarize_caveats_by_store(report),
+        has_passes=any(tally.outcomes[Outcome.PASS] for tally in report.results.tallies),
         earlier_nights=earlier[:MAX_LISTED_NIGHTS],
         trace_group=partial(_trace_group, nights),
         trend_of_night=_trace_largest_combination(nights),

@@ -12,6 +12,7 @@ from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionSt
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
+from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.output.overview import build_night_overview
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.tallies import CampaignResults
@@ -103,6 +104,21 @@ def test_night_without_a_failure_says_whether_it_passed(tmp_path, failures, titl
     assert title in screen
     assert next_step in screen
     assert f"current at {COMMIT_A[:12]}" in screen
+
+
+@pytest.mark.parametrize("failures", [0, 2, 6])
+def test_green_night_names_its_known_failure_and_speaks_of_passes_only_if_it_has_some(tmp_path, failures):
+    write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read/follower")])
+    report = play_night(tmp_path, COMMIT_A, failures, runs=6)
+    assert report.outcome == "pass"
+    report.results.records[0].named_faults = {"partition bridge": 0}
+    write_campaign_outputs(report)
+    screen = read_first_screen(report)
+    assert ("Nothing to fix" in screen) == (failures == 0)
+    assert ("What the passes did not test" in screen) == (failures < 6)
+    for text in (screen, (report.folder / "summary.md").read_text().partition("## Failures")[0]):
+        assert "partition bridge" in text
+        assert bool(re.search(rf"stale read.*, in {failures} runs", text)) == (failures > 0)
 
 
 @pytest.mark.parametrize("count", [0, 1])
