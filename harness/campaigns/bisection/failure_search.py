@@ -91,7 +91,8 @@ class FailureSearch(Search):
         evidence.passes += passes
         evidence.unjudged += len(runs) - failures - passes
         self.other_failures.update(*map(self.target.list_other_violations, runs))
-        max_unjudged = MAX_HIDDEN_RUNS if any(classify_run(run).has_failure for run in runs) else MAX_UNSTARTED_RUNS
+        failed_runs = [run for run in runs if classify_run(run).has_failure]
+        max_unjudged = MAX_HIDDEN_RUNS if failed_runs else MAX_UNSTARTED_RUNS
         if not (failures or passes) and evidence.unjudged >= max_unjudged * (1 + evidence.failures + evidence.passes):
             self.skip_commit(index, runs[0].reasons[0])
         if not had_bad_end_failed and index in self._runs_of_ends:
@@ -102,9 +103,11 @@ class FailureSearch(Search):
                 evidence.passes += earlier_runs - earlier_failures
             elif self._adopt_related_form():
                 return f"following the related failure {self.target.failure.signature}"
-        if not (failures or passes):
-            return f"no verdict: {runs[0].headline}"
-        return f"fails in {evidence.failures} of {evidence.failures + evidence.passes}"
+        if failures or passes:
+            return f"fails in {evidence.failures} of {evidence.failures + evidence.passes}"
+        if failed_runs:
+            return f"a run had another failure and does not count: {failed_runs[0].headline}"
+        return f"no verdict: {runs[0].headline}"
 
     @property
     def is_failure_missing(self) -> bool:

@@ -257,3 +257,11 @@ def test_interrupted_run_proves_nothing_and_ends_the_others() -> None:
     assert not pool.count_active_jobs()
     assert not any(commit.passes or commit.unjudged for commit in search.commits)
     assert summarize_search(search).message.startswith("interrupted: the likeliest commit so far is ")
+
+
+def test_step_tells_another_failure_from_a_run_without_a_verdict() -> None:
+    unstarted = make_result_for_unstarted_run(Plan(), "no free port")
+    other = f"a run had another failure and does not count: {ENDED_EARLY.headline}"
+    assert make_search().record_runs(5, [ENDED_EARLY]) == other
+    assert make_search().record_runs(5, [unstarted, ENDED_EARLY]) == other
+    assert make_search().record_runs(5, [unstarted]) == f"no verdict: {unstarted.headline}"
