@@ -18,7 +18,8 @@ NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 DEFAULT_PLAN = Plan()
 SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 DURATION_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*([smhd])")
-EXAMPLE_HINT = "campaigns/smoke.toml of the repository shows what is expected"
+MANUAL_HINT = "docs/reference/campaigns.md describes the file"
+TOP_HINT = "belongs at the top of the file, above the first table"
 
 NonNegativeInt = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -125,13 +126,13 @@ def read_campaign(path: Path) -> Campaign:
     try:
         campaign = read_user_toml(path, Campaign)
     except OSError as error:
-        raise UsageError(f"cannot read the campaign {path}: {error.strerror}; {EXAMPLE_HINT}") from error
+        raise UsageError(f"cannot read the campaign {path}: {error.strerror}; {MANUAL_HINT}") from error
     except msgspec.ValidationError as error:
         raise UsageError(_explain_validation_error(path, str(error))) from error
     except RecursionError as error:
         raise UsageError(f"{path} is nested too deeply to be a campaign") from error
     except msgspec.DecodeError as error:
-        raise UsageError(f"{path}: {error}; {EXAMPLE_HINT}") from error
+        raise UsageError(f"{path}: {error}; {_suggest_double_brackets(path, str(error)) or MANUAL_HINT}") from error
     if not NAME_PATTERN.fullmatch(campaign.name):
         raise UsageError(f"{path}: the name {campaign.name!r} must be letters, digits, dots, dashes and underscores")
     parse_duration_seconds(campaign.time, f"{path}: time")
@@ -144,20 +145,39 @@ def read_campaign(path: Path) -> Campaign:
 
 
 def _explain_validation_error(path: Path, message: str) -> str:
-    """Adds a line number to msgspec's error message, and suggests a correction for a misspelled field."""
+    """Adds a line number to msgspec's error message, and suggests a correction."""
     matrix_match = re.search(r"\$\.matrix\[(\d+)\]", message)
     field_match = re.search(r"unknown field `(.+?)`", message) or re.search(r"\$(?:\.matrix\[\d+\])?\.(\w+)", message)
     if field_match is None:
-        return f"{path}: {message}; {EXAMPLE_HINT}"
+        return f"{path}: {message}; {MANUAL_HINT}"
     field = field_match[1]
     matrix_index = int(matrix_match[1]) if matrix_match else None
     line = _find_line_of_field(read_user_text(path), field, matrix_index)
     location = f"{path}, line {line}" if line else str(path)
-    valid_fields = (Matrix if matrix_match else Campaign).__struct_fields__
-    hint = EXAMPLE_HINT
-    if "unknown" in message and (suggestions := difflib.get_close_matches(field, valid_fields, n=3, cutoff=0.5)):
-        hint = f"did you mean {' or '.join(suggestions)}?"
-    return f"{location}: {message}; {hint}"
+    hint = _suggest_double_brackets(path, message) or _suggest_for_field(
+        field, message, is_in_matrix=bool(matrix_match)
+    )
+    return f"{location}: {message}; {hint or MANUAL_HINT}"
+
+
+def _suggest_double_brackets(path: Path, message: str) -> str | None:
+    for table in ("matrix", "scenario"):
+        if table in message and re.search(rf"(?m)^[ \t]*\[[ \t]*{table}[ \t]*\]", read_user_text(path)):
+            return f"write [[{table}]], with two pairs of brackets"
+    return None
+
+
+def _suggest_for_field(field: str, message: str, *, is_in_matrix: bool) -> str | None:
+    """In TOML, every key below a table's header is part of that table, whatever blank lines come between."""
+    if is_in_matrix and field == "time" and "got `str`" in message:
+        return f'here `time` is the length of a run in seconds, and a budget such as "6h" {TOP_HINT}'
+    if "unknown" not in message:
+        return None
+    if field in Campaign.__struct_fields__:
+        return f"`{field}` {TOP_HINT}"
+    valid_fields = (Matrix if is_in_matrix else Campaign).__struct_fields__
+    suggestions = difflib.get_close_matches(field, valid_fields, n=3, cutoff=0.5)
+    return f"did you mean {' or '.join(suggestions)}?" if suggestions else None
 
 
 def _find_line_of_field(text: str, field: str, matrix_index: int | None) -> int | None:

@@ -22,7 +22,7 @@ from tests.support.source_tree import ROOT
         ),
         (
             "name = 'x'\n[[matrix]]\nseeds = [1]\nconcurrency = 3\n[[matrix]]\nconcurrency = 'three'\nseeds = [2]",
-            r"line 6: Expected `int`, got `str` - at `\$\.matrix\[1\]\.concurrency`; campaigns/smoke.toml",
+            r"line 6: Expected `int`, got `str` - at `\$\.matrix\[1\]\.concurrency`; docs/reference/campaigns.md",
         ),
         ("nam = 'x'\n[[matrix]]\nseeds = [1]", r"line 1: .*unknown field `nam`; did you mean name\?"),
         ("name = 'x'\n[[matrix]]\nbuilds = ['current']", "missing required field `seeds`"),
@@ -35,7 +35,16 @@ from tests.support.source_tree import ROOT
             r"line 4: Expected `int` >= 1 - at `\$\.matrix\[0\]\.block`",
         ),
         ("name = '../x'\nmatrix = []", "must be letters"),
-        ("name = [", "campaigns/smoke.toml of the repository shows what is expected"),
+        ("name = [", "docs/reference/campaigns.md"),
+        ("name = 'x'\n[[matrix]]\nseeds = [1]\nbisect = false", "line 4: .*; `bisect` belongs at the top of the file"),
+        ("name = 'x'\n[keep]\nretries = 1", "line 3: .*; `retries` belongs at the top of the file"),
+        ("name = 'x'\n[[matrix]]\nseeds = [1]\ntime = '6h'", "line 4: .*in seconds.* belongs at the top of the file"),
+        ("name = 'x'\nbisect = 'no'", "line 2: .*; docs/reference/campaigns.md"),
+        ("name = 'x'\n[[matrix]]\nseeds = [1]\nzzz = 1", "line 4: .*; docs/reference/campaigns.md"),
+        ("name = 'x'\n[matrix]\nseeds = [1]", r"; write \[\[matrix\]\], with two pairs of brackets"),
+        ("name = 'x'\n[matrix]\nseeds = [1]\n[matrix]\nseeds = [2]", r"; write \[\[matrix\]\]"),
+        ("name = 'x'\n[scenario]\nfile = 'a'", r"; write \[\[scenario\]\]"),
+        ("name = 'x'\nmatrix = 3", "; docs/reference/campaigns.md"),
     ],
 )
 def test_invalid_campaign_file_is_rejected_with_its_path_and_the_mistake(
@@ -49,7 +58,7 @@ def test_invalid_campaign_file_is_rejected_with_its_path_and_the_mistake(
 
 
 def test_missing_or_binary_campaign_file_is_a_usage_error(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match=r"cannot read the campaign.*smoke.toml of the repository"):
+    with pytest.raises(UsageError, match=r"cannot read the campaign.*docs/reference/campaigns.md"):
         read_campaign(tmp_path / "absent.toml")
     (tmp_path / "binary.toml").write_bytes(b"\xff\xfe\x00")
     with pytest.raises(UsageError, match=r"binary\.toml"):
