@@ -185,7 +185,7 @@ def test_python_blocks_have_valid_syntax(page: str) -> None:
 def test_prose_is_wrapped(page: str) -> None:
     """Code blocks, table rows and lines with a link cannot always be wrapped."""
     lines = CODE_BLOCK.sub("", PAGES[page]).splitlines()
-    prose_lines = [line for line in lines if not line.startswith("|") and "https://" not in line]
+    prose_lines = [line for line in lines if not line.lstrip().startswith("|") and "https://" not in line]
     assert [line for line in prose_lines if len(line) > MAX_COLUMNS] == []
 
 
