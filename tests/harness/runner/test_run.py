@@ -296,7 +296,8 @@ def test_leader_kills_without_elections_make_the_run_inconclusive(make_run: Make
     cluster.elects_leaders = False
     result = make_run(cluster, faults=("kill",), recovery_seconds=1.0)
     assert result.outcome == "inconclusive"
-    assert any(finding.subject == "elections after kills of the leader" for finding in result.findings)
+    assert [finding.rule for finding in result.findings if finding.is_unexplained] == ["failover"]
+    assert "elections after kills of the leader" in result.headline
 
 
 def test_run_without_successful_operations_does_not_pass(make_run: MakeRun) -> None:

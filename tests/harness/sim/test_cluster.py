@@ -283,15 +283,15 @@ def test_build_that_cannot_be_simulated_is_a_usage_error(build: str, tmp_path: P
 
 
 @pytest.mark.parametrize(
-    "bug",
+    "bug, seconds",
     [
-        "quorum-half",
-        pytest.param("no-prev-check", marks=pytest.mark.thorough),
-        pytest.param("obeys-older-term", marks=pytest.mark.thorough),
+        ("quorum-half", 12),
+        pytest.param("no-prev-check", 12, marks=pytest.mark.thorough),
+        pytest.param("obeys-older-term", 30, marks=pytest.mark.thorough),  # A shorter run has no `leaders-apart`.
     ],
 )
-def test_bugs_that_show_on_real_clusters_also_show_in_the_simulator(bug: str) -> None:
-    plan = Plan(cluster="sim", seconds=12, rate=200, seed=1, build=f"bug:{bug}")
+def test_bugs_that_show_on_real_clusters_also_show_in_the_simulator(bug: str, seconds: int) -> None:
+    plan = Plan(cluster="sim", seconds=seconds, rate=200, seed=1, build=f"bug:{bug}")
     assert simulate(generate_scenario(plan)).outcome == Outcome.VIOLATION
 
 
