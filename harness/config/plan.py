@@ -8,6 +8,8 @@ Each part is made from the earlier ones, and none is changed afterwards. `make_p
 result is flat, because that is the format of run.json and of scenarios, and because the loop and the analysis do not
 care who decided a setting.
 
+There is one step back: if the search changes a setting of the store, the fit is made anew for that setting.
+
 A campaign stores each spec as a plan in which nothing else is decided yet, so a `Plan` is also a `RunSpec`.
 """
 
@@ -40,7 +42,7 @@ class StoreFit(msgspec.Struct, frozen=True):
     workload_files: tuple[str, ...]
     faults: tuple[str, ...]
     promises: str
-    options: tuple[str, ...]  # with references in place of secrets; only the adapter knows which values are none
+    options: tuple[str, ...]  # with references for secrets; only the adapter can tell those from declared choices
     varied_options: tuple[str, ...]  # the settings from chaos, under which all of this holds
 
     # These tell what was replaced, for `Plan.as_requested`. Each is empty if nothing was.

@@ -26,9 +26,10 @@ from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 def set_up_store(
     spec: RunSpec, progress: ProgressReporter, settings: tuple[str, ...] | None = None, *, is_repeated: bool = False
 ) -> tuple[PreparedAdapter, StoreFit]:
-    """Under chaos, the seed draws the store's varied settings, unless they are given as `settings`.
+    """Loads the adapter of a new run, and returns it with what its store allows.
 
-    With `is_repeated`, an earlier run of the series has already printed what the store allows.
+    Under chaos, the seed draws the store's varied settings, unless they are given as `settings`. With `is_repeated`, an
+    earlier run of the series has already printed what the store allows.
     """
     plan = make_plan(spec)
     if settings is None and not spec.varies_settings:
