@@ -52,7 +52,7 @@ def choose_load_variation(plan: Plan, search_history: SearchHistory, steering: S
     if plan.vary_load:
         return draw_load_variation(plan, plan.vary_load)
     if not plan.varies_settings or plan.side:
-        return LoadVariation()
+        return LoadVariation((), plan.omitted_requests, plan.load_periods, plan.inspects_nodes)  # as it is
     words = _choose_words(plan, search_history, steering)
     return replace(draw_load_variation(plan, words), words=words)
 

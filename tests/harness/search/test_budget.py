@@ -15,7 +15,7 @@ from splitbrain.harness.commands import run as run_command
 from splitbrain.harness.commands import seed_series
 from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.plan import Plan, make_plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.evidence import learn_conditions
 from splitbrain.harness.diagnosis.failure import Failure
@@ -49,7 +49,7 @@ def spend_budget(monkeypatch, outcome, operations):
 
     def fake_run(plan, *_, report, **__):
         report_modes.append(report)
-        return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
+        return msgspec.structs.replace(make_run_result(make_plan(plan), outcome, []), operations={"ok": operations})
 
     monkeypatch.setattr(seed_series, "run_plan", fake_run)
     monkeypatch.setattr("time.monotonic", lambda: 30.0 * len(report_modes))
@@ -89,7 +89,7 @@ def test_long_search_lengthens_costly_runs_and_counts_its_start(monkeypatch, opt
 
     def fake_run(plan, *_, **__):
         planned.append(plan.seconds)
-        return make_run_result(plan, Outcome.PASS, [])
+        return make_run_result(make_plan(plan), Outcome.PASS, [])
 
     monkeypatch.setattr(seed_series, "run_plan", fake_run)
     monkeypatch.setattr("time.monotonic", lambda: 20 + sum(planned) + overhead_seconds * len(planned))
@@ -108,7 +108,7 @@ def store_with_two_bugs(monkeypatch):
             Finding(Outcome.VIOLATION, "exit", part=error, node="n1", evidence=f"seed {plan.seed}: {error}")
             for error in errors_by_seed.get(plan.seed, [])
         ] or [Finding(Outcome.PASS, "history", evidence="all is well")]
-        result = make_run_result(plan, findings[0].outcome, [finding.evidence for finding in findings])
+        result = make_run_result(make_plan(plan), findings[0].outcome, [finding.evidence for finding in findings])
         return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
     monkeypatch.setattr(seed_series, "run_plan", fake_run)
@@ -149,7 +149,9 @@ def experiments(monkeypatch, tmp_path):
         folder = tmp_path / str(plan.seed)
         folder.mkdir()
         findings = [Finding(Outcome.VIOLATION, "history", rule, evidence=f"evidence {plan.seed}")]
-        return msgspec.structs.replace(make_run_result(plan, Outcome.VIOLATION, []), findings=findings, run=str(folder))
+        return msgspec.structs.replace(
+            make_run_result(make_plan(plan), Outcome.VIOLATION, []), findings=findings, run=str(folder)
+        )
 
     def fake_experiment(folder, _results, seconds, *_):
         budgets.append((int(folder.name), round(seconds)))
@@ -212,7 +214,7 @@ def test_the_same_anomaly_without_its_needed_condition_is_news(monkeypatch):
     def fake_run(plan, *_, **__):
         present = ConditionSet(faults=("power" if plan.seed <= 4 else "kill",))
         has_failed = plan.seed not in {5, 6, 7, 8}
-        result = make_run_result(plan, Outcome.VIOLATION if has_failed else Outcome.PASS, [])
+        result = make_run_result(make_plan(plan), Outcome.VIOLATION if has_failed else Outcome.PASS, [])
         result.findings = [Finding(result.outcome, "history", rules.LOST)]
         result.observation = Observation("", present, (Sighting(Failure(rules.LOST, present), present),) * has_failed)
         return result
