@@ -44,7 +44,7 @@ from splitbrain.harness.analysis.slumps import (
 )
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
-from splitbrain.harness.record.calm_periods import measure_calm_ns
+from splitbrain.harness.record.calm_periods import find_longest_calm
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -66,7 +66,7 @@ class Delay(NamedTuple):
     excuse: str | None = None  # how the machine explains it
     doubt: str | None = None  # why the store may be right all the same
     has_ended: bool = True  # False if the store was not seen to recover
-    until_ns: int = 0  # If this is set, the delay lies somewhere between `start_ns` and then.
+    may_start_later: bool = False  # if only its length was recorded
 
     def describe(self) -> str:
         return f"{self.subject} for at least {self.length_ns / SECOND:.1f} s, from {self.start_ns / SECOND:.1f} s on"
@@ -78,6 +78,7 @@ class FaultRecovery(NamedTuple):
     fault: Fault
     heal: FaultProgress
     end: FaultProgress
+    calm_start_ns: int
     calm_ns: int
     fair_share: float  # of that wait; other faults and the machine have taken the rest
 
@@ -101,7 +102,7 @@ def list_late_recoveries(log: RunLog, slumps: SlumpDetector) -> list[Delay]:
     for slump in slumps.list_open_slumps():
         delays += (delay._replace(has_ended=False) for delay in _iter_late_parts(log, slump))
     if (length_ns := log.recovery.outage_ns.get("reads", 0)) > log.max_outage_ns:
-        delays.append(Delay("reads failed", log.recovery.start_ns, length_ns, until_ns=NEVER_NS))
+        delays.append(Delay("reads failed", log.recovery.start_ns, length_ns, may_start_later=True))
     return [_add_excuse(log, delay) for delay in delays]
 
 
@@ -126,7 +127,7 @@ def _add_excuse(log: RunLog, delay: Delay) -> Delay:
     if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `fair_share` has judged the machine.
         return delay
     period = delay.start_ns, delay.start_ns + delay.length_ns
-    stall_ns = measure_stall_ns(log, delay.start_ns, max(period[1], delay.until_ns))
+    stall_ns = measure_stall_ns(log, delay.start_ns, NEVER_NS if delay.may_start_later else period[1])
     if not (excuse := explain_delay(log, *period, log.max_outage_ns, stall_ns)):
         return delay._replace(doubt=delay.doubt or doubt_delay(log, *period, log.max_outage_ns))
     # A busy machine slows down only a node that is working. One that sleeps would have been late on any machine.
@@ -142,9 +143,10 @@ def _iter_fault_recoveries(log: RunLog) -> Iterator[FaultRecovery]:
         heal = heals.get(end.fault, end)
         is_late = end.phase == FaultPhase.HEAL_CONFIRMED and end.at - heal.at > log.max_outage_ns
         if is_late or end.phase == FaultPhase.HEAL_UNCONFIRMED:
-            calm_ns, waited_ns = measure_calm_ns(log, heal.at, end.at, end.fault), end.at - heal.at
+            since_ns, until_ns = find_longest_calm(log, heal.at, end.at, end.fault)
+            calm_ns, waited_ns = until_ns - since_ns, end.at - heal.at
             fair_share = discount_machine(log, heal.at, end.at, calm_ns) / max(1, waited_ns)
-            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, calm_ns, fair_share)
+            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, since_ns, calm_ns, fair_share)
 
 
 def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
@@ -156,8 +158,7 @@ def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
             node = nodes[0] if len(nodes) == 1 else ""
             subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
             has_ended = recovery.end.phase == FaultPhase.HEAL_CONFIRMED
-            delay = Delay(subject, recovery.heal.at, recovery.calm_ns, node, tuple(nodes), has_ended=has_ended)
-            yield delay._replace(until_ns=recovery.end.at)
+            yield Delay(subject, recovery.calm_start_ns, recovery.calm_ns, node, tuple(nodes), has_ended=has_ended)
 
 
 def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:

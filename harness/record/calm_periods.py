@@ -58,10 +58,16 @@ def list_calm_periods(log: RunLog, without_fault: str = "") -> list[CalmPeriod]:
     return periods
 
 
-def measure_calm_ns(log: RunLog, start_ns: int, end_ns: int, without_fault: str = "") -> int:
-    """Returns the longest time between these two that the store had to recover without being disturbed."""
+def find_longest_calm(log: RunLog, start_ns: int, end_ns: int, without_fault: str = "") -> tuple[int, int]:
+    """Returns the start and end of the longest time between these two that the store had to recover undisturbed."""
     periods = list_calm_periods(log, without_fault)
-    return max([0, *(min(end_ns, each.end_ns) - max(start_ns, each.restart_ns) for each in periods)])
+    times = [(max(start_ns, each.restart_ns), min(end_ns, each.end_ns)) for each in periods]
+    return max([(start_ns, start_ns), *times], key=lambda time: time[1] - time[0])
+
+
+def measure_calm_ns(log: RunLog, start_ns: int, end_ns: int, without_fault: str = "") -> int:
+    since_ns, until_ns = find_longest_calm(log, start_ns, end_ns, without_fault)
+    return until_ns - since_ns
 
 
 def has_fault_in_force(log: RunLog) -> bool:
@@ -94,6 +100,7 @@ def find_crash_loop_start_ns(log: RunLog, nodes: Collection[str]) -> int:
 
 
 def has_lost_majority(log: RunLog, down: Collection[str]) -> bool:
+    """Any role counts, since an adapter does not say whether the store can serve without it, as without a cache."""
     return any(2 * len(set(down).intersection(role.nodes)) >= len(role.nodes) for role in log.plan.topology.roles)
 
 

@@ -30,6 +30,7 @@ from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT
 from splitbrain.harness.faults.step import FINAL_RESTART_ID
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner.run_log_file import load_history_into_run_log
+from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
@@ -336,15 +337,28 @@ def test_stall_explains_a_late_restart_only_if_it_was_near(stall_seconds, failur
     assert not any(each.is_failure for each in analyze_run(log).findings)
 
 
-def test_stall_explains_a_late_restart_that_had_to_wait_for_another_fault():
+def record_restart_behind_another_fault(stall_seconds=math.inf):
+    """n2 is restarted at 5 s and opens its port at 19 s, but its time counts only from the other heal at 14 s."""
+
     class LateNode(StallingStore):
         def heal(self, fault):
             self.port_seconds = 14 if fault == "kill-1" else 0
             super().heal(fault)
 
     faults = kill(4, 5), replace(kill(4, 14, number=2), targets=("n3",))
-    analysis = analyze_run(record(LateNode(15, fail_at_n2(unreachable, end=19)), faults, seconds=30))
+    return record(LateNode(stall_seconds, fail_at_n2(unreachable, end=19)), faults, seconds=30)
+
+
+def test_stall_explains_a_late_restart_that_had_to_wait_for_another_fault():
+    analysis = analyze_run(record_restart_behind_another_fault(stall_seconds=15))
     assert (analysis.outcome, any(each.is_failure for each in analysis.findings)) == ("inconclusive", False)
+
+
+@pytest.mark.parametrize("busy_seconds, outcome", [(range(14, 20), "inconclusive"), (range(5, 11), "violation")])
+def test_load_explains_a_late_restart_only_if_it_fell_into_the_time_that_counts(busy_seconds, outcome):
+    log = record_restart_behind_another_fault()
+    log.machine.loads = [(at * SECOND, 4.0 if at in busy_seconds else 0.5) for at in range(30)]
+    assert analyze_run(log).outcome == outcome
 
 
 @pytest.mark.parametrize("own_load, failures", [(0.5, []), (3.5, ["slow"])])
@@ -552,9 +566,18 @@ def test_store_that_serves_nothing_under_its_faults_is_not_idle(share, failures)
     assert list({each.rule for each in analyze_run(log).findings if each.is_failure}) == failures
 
 
-@pytest.mark.parametrize("nodes, failures", [(["n2"], {"under-faults"}), (["n2", "n3"], set())])
-def test_store_need_not_serve_while_a_fault_has_taken_its_majority(nodes, failures):
+@pytest.mark.parametrize(
+    "roles, nodes, failures",
+    [
+        ({}, ["n2"], {"under-faults"}),
+        ({}, ["n2", "n3"], set()),
+        ({"app": ("n1", "n3"), "db": ("n2",)}, ["n2"], set()),
+        ({"db": NODES}, ["n2"], {"under-faults"}),
+    ],
+)
+def test_store_need_not_serve_while_a_fault_has_taken_its_majority(roles, nodes, failures):
     log = record(Store(fail_share(1, kinds=("read", "write", "cas"), start=2, end=9.9)), (kill(2, 10),), seconds=10)
+    log.plan = replace(log.plan, roles=tuple(itertools.starmap(RoleLayout, roles.items())))
     log.faults.types = ("kill",)
     log.faults.steps = [replace(step, resolved={**step.resolved, "nodes": nodes}) for step in log.faults.steps]
     analysis = analyze_run(log)
