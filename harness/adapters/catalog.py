@@ -306,12 +306,6 @@ class CodeUnderTest(msgspec.Struct, frozen=True):
     custom_faults: tuple[str, ...] = ()
 
 
-def fingerprint_code_under_test(
-    adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
-) -> str:
-    return inspect_code_under_test(adapter_name, build, cluster, print_message, options).digest
-
-
 def inspect_code_under_test(
     adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
 ) -> CodeUnderTest:

@@ -280,9 +280,13 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
     return tuple(name.strip() for name in text.split(",") if name.strip() not in {"", "none"})
 
 
+def has_named_workloads(plan: Plan) -> bool:
+    return plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields
+
+
 def has_chosen_workloads(plan: Plan) -> bool:
     """If the user names no workload for a third-party store, its adapter chooses them only when a run starts."""
-    return plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields
+    return plan.system == BUILTIN or has_named_workloads(plan)
 
 
 def format_campaign_configuration_label(plan: Plan) -> str:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import fingerprint_code_under_test
+from splitbrain.harness.adapters.catalog import inspect_code_under_test
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
@@ -52,7 +52,7 @@ class Recipe(ABC):
     def build_commit(self, commit: str, progress: ProgressReporter, /) -> None:
         """Raises `UsageError` or `ClusterError` if it does not build."""
         plan = self.plan
-        fingerprint_code_under_test(plan.system, f"git:{commit}", plan.cluster, progress.print_message, plan.options)
+        inspect_code_under_test(plan.system, f"git:{commit}", plan.cluster, progress.print_message, plan.options)
 
     def make_plan(self, commit: str) -> Plan:
         skips_check = self.plan.skip_adapter_check or self.plan.cluster != "sim"

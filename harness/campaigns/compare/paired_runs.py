@@ -27,7 +27,7 @@ from splitbrain.harness.adapters.catalog import (
     BUILTIN,
     DEFAULT_BUILD,
     find_and_set_up_adapter,
-    fingerprint_code_under_test,
+    inspect_code_under_test,
 )
 from splitbrain.harness.campaigns.compare.comparison_result import (
     METRIC_KEYS,
@@ -262,7 +262,7 @@ def validate_builds_and_make_run_plan(spec: ComparisonSpec, progress: ProgressRe
     for own in (plan_a, plan_b):
         resolve_spec(own)
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
-        fingerprint_code_under_test(plan.system, own.build, plan.cluster, progress.print_message, own.options)
+        inspect_code_under_test(plan.system, own.build, plan.cluster, progress.print_message, own.options)
         if plan.cluster == "sim" and is_build_from_other_git_revision(own.build):
             require_compatible_revision(own.build)
     ensure_open_file_limit_suffices(plan)

@@ -19,9 +19,8 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import advise_on_unexplained
 from splitbrain.harness.campaigns.jobs import format_failures
-from splitbrain.harness.campaigns.matrix import Cell, has_chosen_workloads
+from splitbrain.harness.campaigns.matrix import Cell, has_chosen_workloads, has_named_workloads
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, are_unexplained
-from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.failure import name_failure
@@ -193,9 +192,7 @@ def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: f
 def _has_fixed_workloads(cell: Cell) -> bool:
     """Otherwise the adapter or chaos chooses them for each run, and they would change a test's name between nights."""
     plan = cell.plan
-    if CHAOS in plan.faults and not cell.scenario:
-        return plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields
-    return has_chosen_workloads(plan)
+    return has_named_workloads(plan) if CHAOS in plan.faults and not cell.scenario else has_chosen_workloads(plan)
 
 
 def _add_outcome_element(case: ET.Element, outcome: Outcome, lines: Sequence[str], *, is_known: bool) -> None:

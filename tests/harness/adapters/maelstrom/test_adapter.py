@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import Node, NotDone, Unreachable
-from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter, fingerprint_code_under_test
+from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter, inspect_code_under_test
 from splitbrain.harness.adapters.clients.results import (
     convert_result_to_history_format,
     explain_invalid_return_value,
@@ -380,10 +380,10 @@ def test_relative_paths_in_the_command_are_resolved_and_bad_commands_are_refused
 def test_the_digest_changes_with_the_program(tmp_path: Path) -> None:
     program = tmp_path / "node.py"
     program.write_text("1")
-    first = fingerprint_code_under_test(f"maelstrom:python3 {program}", "current", "local", print)
-    assert fingerprint_code_under_test(f"maelstrom:python3 {program} ", "current", "local", print) == first
+    first = inspect_code_under_test(f"maelstrom:python3 {program}", "current", "local", print).digest
+    assert inspect_code_under_test(f"maelstrom:python3 {program} ", "current", "local", print).digest == first
     program.write_text("2")
-    assert fingerprint_code_under_test(f"maelstrom:python3 {program}", "current", "local", print) != first
+    assert inspect_code_under_test(f"maelstrom:python3 {program}", "current", "local", print).digest != first
 
 
 def test_message_ids_of_any_type_are_logged_as_scalars(tmp_path: Path) -> None:

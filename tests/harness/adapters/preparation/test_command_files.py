@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, fingerprint_code_under_test
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, inspect_code_under_test
 from splitbrain.harness.adapters.preparation.command_files import find_files_in_start_commands
 
 ADAPTER = """
@@ -44,10 +44,10 @@ def test_the_digest_changes_when_a_file_in_the_command_line_changes(argv: str, t
     system, server = write_adapter(tmp_path, argv), tmp_path / "server.txt"
     server.write_text("1")
     assert str(server) in find_files(system)
-    first = fingerprint_code_under_test(system, "current", "local", print)
-    assert fingerprint_code_under_test(system, "current", "local", print) == first
+    first = inspect_code_under_test(system, "current", "local", print).digest
+    assert inspect_code_under_test(system, "current", "local", print).digest == first
     server.write_text("2")
-    assert fingerprint_code_under_test(system, "current", "local", print) != first
+    assert inspect_code_under_test(system, "current", "local", print).digest != first
 
 
 def test_no_programs_are_found_if_command_fails_without_a_cluster(tmp_path: Path) -> None:
@@ -62,8 +62,8 @@ def test_the_digest_changes_with_tracked_sources_but_not_with_an_untracked_log(t
     identity = ("-c", "user.name=Tester", "-c", "user.email=tester@example.invalid", "-c", "commit.gpgsign=false")
     for argv in (["init", "-q"], ["add", "-A"], [*identity, "commit", "-q", "-m", "first"]):
         subprocess.run(["git", "-C", str(tmp_path), *argv], check=True)
-    first = fingerprint_code_under_test(system, "current", "local", print)
+    first = inspect_code_under_test(system, "current", "local", print).digest
     (tmp_path / "campaign.log").write_text("the campaign's own log")
-    assert fingerprint_code_under_test(system, "current", "local", print) == first
+    assert inspect_code_under_test(system, "current", "local", print).digest == first
     (tmp_path / "part.py").write_text("2")
-    assert fingerprint_code_under_test(system, "current", "local", print) != first
+    assert inspect_code_under_test(system, "current", "local", print).digest != first

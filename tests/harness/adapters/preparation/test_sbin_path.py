@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.adapters.catalog import (
     find_and_set_up_adapter,
     find_missing_programs,
-    fingerprint_code_under_test,
+    inspect_code_under_test,
 )
 from splitbrain.harness.adapters.preparation import sbin_path
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
@@ -72,9 +72,9 @@ def test_a_server_in_sbin_is_not_reported_as_missing(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.thorough
 def test_a_campaign_notices_a_changed_server_in_sbin(sbin: Path, adapter_file: str) -> None:
-    before = fingerprint_code_under_test(adapter_file, "current", "local", print)
+    before = inspect_code_under_test(adapter_file, "current", "local", print).digest
     (sbin / "sbin-server").write_text(f"{SERVER}# version 2\n")
-    assert fingerprint_code_under_test(adapter_file, "current", "local", print) != before
+    assert inspect_code_under_test(adapter_file, "current", "local", print).digest != before
 
 
 @pytest.mark.usefixtures("sbin")
