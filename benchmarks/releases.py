@@ -67,9 +67,7 @@ def install(release: Release, cache: Path, mirror: str = DEBIAN_MIRROR) -> Path:
         if release.origin is Origin.CONDA_FORGE:
             _require_programs("micromamba")
             package = f"{release.store}={release.version}"
-            _run(
-                ["micromamba", "create", "-y", "-q", "-p", folder, "--override-channels", "-c", "conda-forge", package]
-            )
+            _run(["micromamba", "create", "-y", "-p", folder, "--override-channels", "-c", "conda-forge", package])
         else:
             _unpack_debian_package(release, folder, mirror)
             _link_program(release, folder)

@@ -133,7 +133,8 @@ def test_a_node_that_stops_at_a_failed_sync_does_not_show_a_planted_bug(tmp_path
 
 def test_a_failed_installation_is_not_taken_for_a_cached_one(tmp_path, monkeypatch):
     micromamba = tmp_path / "micromamba"
-    micromamba.write_text('#!/bin/sh\nmkdir -p "$5/bin"\necho no network >&2\nexit 1\n')
+    # With -q, the real one does not say why a download has failed.
+    micromamba.write_text('#!/bin/sh\n[ "$3" = -q ] && exit 1\nmkdir -p "$4/bin"\necho no network >&2\nexit 1\n')
     micromamba.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
     for _ in range(2):
