@@ -65,8 +65,7 @@ class HostMonitor:
 
     def _read_number(self, file: str, label: str) -> int | None:
         try:
-            text = (self._proc / file).read_text(encoding="ascii")
+            lines = (self._proc / file).read_text(encoding="ascii").splitlines()
         except OSError:
             return None
-        _, found, rest = f"\n{text}".partition(f"\n{label}")
-        return int(rest.split(maxsplit=1)[0]) if found else None
+        return next((int(line.split()[1]) for line in lines if line.startswith(label)), None)
