@@ -97,7 +97,7 @@ def list_unconfirmed_recoveries(log: RunLog) -> list[FaultRecovery]:
 
 def list_late_recoveries(log: RunLog, slumps: SlumpDetector) -> list[Delay]:
     delays = list(_iter_late_ports(log))
-    for slump in slumps.select_judged(slumps.ended):
+    for slump in slumps.list_ended_slumps():
         delays += _iter_late_parts(log, slump)
     for slump in slumps.list_open_slumps():
         delays += (delay._replace(has_ended=False) for delay in _iter_late_parts(log, slump))

@@ -116,11 +116,10 @@ class NodeExits:
         return times
 
     def find_crash_looping_nodes(self, since_ns: int) -> set[str]:
-        return {
-            node
-            for node, times_ns in self.list_crash_times().items()
-            if sum(at_ns >= since_ns for at_ns in times_ns) >= CRASH_LOOP_EXITS
-        }
+        if len(self.log.nodes.recorded_exits) < CRASH_LOOP_EXITS:  # The loop asks at each of its turns.
+            return set()
+        nodes = [each.node for each in self if each.facts.at_ns >= since_ns and each.is_node_crash]
+        return {node for node in nodes if nodes.count(node) >= CRASH_LOOP_EXITS}
 
     def has_ended_run(self) -> bool:
         return any(each.ends_run for each in self)

@@ -61,6 +61,8 @@ MAX_SCORE = 15.0
 MIN_JOINT_ANSWERS = 5
 MIN_NODE_SHARE = 0.9  # A node that has always refused some requests, such as those for other shards, may refuse all.
 MIN_BASELINE = 20  # requests before the first fault
+# A run sleeps between its events, so the processor's caches are cold for each. In batches, they cost a third as much.
+BATCH_EVENTS = 64
 
 
 class Service(NamedTuple):
@@ -192,8 +194,9 @@ class SlumpDetector:
     """Takes the events of a history in order: while a run is going on, or afterwards."""
 
     def __init__(self, log: RunLog) -> None:
-        self.ended: list[Slump] = []  # only the long ones
         self._log = log
+        self._batch: list[Event] = []
+        self._ended: list[Slump] = []  # only the long ones
         self._open: dict[Service, Slump] = {}
         self._answered: Counter[Service] = Counter()  # outside of long slumps
         self._failed: Counter[Service] = Counter()
@@ -221,15 +224,28 @@ class SlumpDetector:
         return detector
 
     def list_open_slumps(self) -> list[Slump]:
-        return self.select_judged(self._open.values())
+        self._take_batch()
+        return list(filter(self._has_worked, self._open.values()))
+
+    def list_ended_slumps(self) -> list[Slump]:
+        self._take_batch()
+        return list(filter(self._has_worked, self._ended))
 
     def list_stuck_keys(self) -> list[KeyStreak]:
+        self._take_batch()
         return [streak for streak in self._streaks.values() if len(streak.failures) > 1 and streak.is_stuck]
 
-    def select_judged(self, slumps: Iterable[Slump]) -> list[Slump]:
-        return [slump for slump in slumps if self._has_worked(slump)]
-
     def observe(self, event: Event) -> None:
+        self._batch.append(event)
+        if len(self._batch) >= BATCH_EVENTS:
+            self._take_batch()
+
+    def _take_batch(self) -> None:
+        batch, self._batch = self._batch, []
+        for event in batch:
+            self._take_event(event)
+
+    def _take_event(self, event: Event) -> None:
         if event["type"] == "invoke":
             self._invocations[event["process"]] = event
             return
@@ -293,7 +309,7 @@ class SlumpDetector:
         self._last_answers_ns[service] = reply.invoked_ns
         # Stray failures are part of the usual share. Those of a real slump are not, or each would lower the standard.
         if slump.is_long and share.is_below(slump.usual, SUSPICIOUS_CHANCE):
-            self.ended.append(slump)
+            self._ended.append(slump)
         else:
             self._failed[service] += share.total - share.answered
 

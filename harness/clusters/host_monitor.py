@@ -65,7 +65,8 @@ class HostMonitor:
 
     def _read_number(self, file: str, label: str) -> int | None:
         try:
-            lines = (self._proc / file).read_text(encoding="ascii").splitlines()
+            text = (self._proc / file).read_text(encoding="ascii")
         except OSError:
             return None
-        return next((int(line.split()[1]) for line in lines if line.startswith(label)), None)
+        _, found, rest = f"\n{text}".partition(f"\n{label}")
+        return int(rest.split(maxsplit=1)[0]) if found else None

@@ -23,17 +23,21 @@ from splitbrain.workloads.generator import Op
 
 MAX_ROUNDS = 100
 
+Rates = dict[str | None, float]  # of stale reads, by node
+
 
 def repeat_doubtful_reads(loop: LoopState, reads: Sequence[Op]) -> None:
-    if not loop.has_lasting_disagreement:  # That is no chance.
-        for workload in dict.fromkeys(op.workload for op in reads):
-            by_key = {key: op for op in reads if op.workload == workload for key in op.list_keys()}
-            _repeat_reads_of_workload(loop, workload, by_key)
+    if loop.has_lasting_disagreement or not reads:  # Such a disagreement is no chance.
+        return
+    rates: dict[str, Rates] = {op.workload: {} for op in reads}
+    for workload, doubts in _find_doubts(loop, rates).items():
+        by_key = {key: op for op in reads if op.workload == workload for key in op.list_keys()}
+        _repeat_reads_of_workload(loop, workload, by_key, doubts, rates[workload])
 
 
-def _repeat_reads_of_workload(loop: LoopState, workload: str, reads: Mapping[Any, Op]) -> None:
-    rates: dict[str | None, float] = {}
-    doubts = _find_doubts(loop, workload, rates)
+def _repeat_reads_of_workload(
+    loop: LoopState, workload: str, reads: Mapping[Any, Op], doubts: list[Doubt], rates: Rates
+) -> None:
     tried: set[Doubt] = set()  # A doubt comes back unchanged if its node has not responded.
     deadline_ns = loop.new_recovery_deadline()
     for _ in range(MAX_ROUNDS):
@@ -44,15 +48,23 @@ def _repeat_reads_of_workload(loop: LoopState, workload: str, reads: Mapping[Any
         tried.update(doubts)
         pending = [PendingFinalRead(_narrow(reads[key], str(key)), str(node)) for key, node, _ in doubts]
         send_reads(loop, pending, deadline_ns)
-        doubts = _find_doubts(loop, workload, rates, {each.key for each in doubts})
+        doubts = _find_doubts(loop, {workload: rates}, {each.key for each in doubts})[workload]
 
 
 @pause_cycle_collector()
 def _find_doubts(
-    loop: LoopState, workload: str, rates: dict[str | None, float], keys: Collection[Hashable] = ()
+    loop: LoopState, rates: Mapping[str, Rates], keys: Collection[Hashable] = ()
+) -> dict[str, list[Doubt]]:
+    """Returns the doubts of each workload in `rates`. Without `keys`, it traces all."""
+    history = loop.recording.read_history()
+    return {workload: _trace_workload(history, workload, rates[workload], keys) for workload in rates}
+
+
+def _trace_workload(
+    history: Sequence[dict[str, Any]], workload: str, rates: Rates, keys: Collection[Hashable]
 ) -> list[Doubt]:
-    """Without `keys`, it traces all. A transaction's event does not name its keys."""
-    events = (event for event in loop.recording.read_history() if event.get("workload") == workload)
+    """A transaction's event does not name its keys."""
+    events = (event for event in history if event.get("workload") == workload)
     selected = (event for event in events if not keys or event["f"] == "txn" or event["key"] in keys)
     try:
         return find_doubts(History.from_events(selected), WORKLOADS[workload].judge(), rates)

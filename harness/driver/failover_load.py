@@ -41,6 +41,9 @@ class _Phase(Enum):
     TWO_LEADERS = auto()
 
 
+_READ_ONLY_PHASES = (_Phase.DRAINING, _Phase.FAILING_OVER, _Phase.TWO_LEADERS)  # Hashing an enum is slow.
+
+
 class FailoverLoad:
     """A `Load` that leaves all the time outside read-only failovers to `usual_load`."""
 
@@ -67,7 +70,7 @@ class FailoverLoad:
     @property
     def is_read_only(self) -> bool:
         """Returns whether some node must get no updates."""
-        return self._phase in {_Phase.DRAINING, _Phase.FAILING_OVER, _Phase.TWO_LEADERS}
+        return self._phase in _READ_ONLY_PHASES
 
     def is_first_update_pending(self, now_ns: int) -> bool:
         """Returns whether the new leader still lacks the update that tells a stale read from a lost update."""

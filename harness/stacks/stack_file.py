@@ -9,6 +9,7 @@ A second file beside it gets a line for each worker that has crashed, across all
 from __future__ import annotations
 
 import ast
+import os
 import re
 import subprocess
 from contextlib import suppress
@@ -48,6 +49,8 @@ class StackFile(msgspec.Struct, frozen=True):
     def read_worker_crashes(self, offset: int) -> tuple[list[WorkerCrash], int]:
         """Returns the crashes after a byte offset, and the offset for the next call."""
         try:
+            if os.stat(f"{self.path}{WORKERS_SUFFIX}").st_size <= offset:  # noqa: PTH116 - Polling must be cheap.
+                return [], offset
             lines = self.workers_path.read_bytes()[offset:].split(b"\n")[:-1]
         except FileNotFoundError:
             return [], offset

@@ -65,13 +65,7 @@ def mask_secrets_in_run_names(text: str) -> str:
 
 def mask_secrets_in_data(data: Any) -> Any:
     """Masks the strings in nested lists and in the values of dicts."""
-    if isinstance(data, str):
-        return mask_secrets(data)
-    if isinstance(data, list | tuple):
-        return list(map(mask_secrets_in_data, data))
-    if isinstance(data, dict):
-        return {key: mask_secrets_in_data(value) for key, value in data.items()}
-    return data
+    return _overwrite_in_data(data, list_known_secrets())
 
 
 def mask_secrets_in_files(paths: Iterable[Path]) -> list[Path]:
@@ -102,6 +96,16 @@ def _overwrite(text: str, secrets: frozenset[str], filler: str) -> str:
         if len(secret) > MIN_CUT_LENGTH and start >= 0 and secret.startswith(text[start:].rstrip(". ")):
             text = text[:start].ljust(len(text), filler)
     return text
+
+
+def _overwrite_in_data(data: Any, secrets: frozenset[str]) -> Any:
+    if isinstance(data, str):
+        return _overwrite(data, secrets, "*")
+    if isinstance(data, list | tuple):
+        return [_overwrite_in_data(each, secrets) for each in data]
+    if isinstance(data, dict):
+        return {key: _overwrite_in_data(value, secrets) for key, value in data.items()}
+    return data
 
 
 def _mask_file(path: Path, secrets: frozenset[str]) -> bool:
