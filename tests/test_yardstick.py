@@ -59,6 +59,18 @@ def test_real_run_gets_the_expected_verdict(tmp_path, name):
         pytest.fail(f"{result.run}: {mistake}", pytrace=False)
 
 
+@pytest.mark.parametrize(
+    "rules, is_right",
+    [(["lost-update", "stale-or-lost"], True), (["stale-or-lost"], False), (["lost-update", "stale-read"], False)],
+)
+def test_yardstick_accepts_a_sign_of_a_loss_only_beside_the_loss(recorded, rules, is_right):
+    case = CASES["forgets.kill-all.local"]
+    result = recorded(case.name)
+    [loss] = select_failures(result.findings).values()
+    findings = [replace(loss, rule=rule, part="") for rule in rules]
+    assert (find_mistake(case, replace(result, findings=findings)) is None) == is_right
+
+
 def test_recordings_are_small_and_have_no_paths_of_a_machine(recorded):
     assert corpus.list_names(RECORDINGS) == sorted(CASES)
     assert sum(path.stat().st_size for path in RECORDINGS.iterdir()) < 1_500_000

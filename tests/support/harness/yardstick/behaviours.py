@@ -17,7 +17,7 @@ class Case(NamedTuple):
     behaviour: str
     faults: str
     outcome: Outcome = PASS
-    signatures: tuple[str, ...] = ()  # all of the run's, in alphabetical order; `*` stands for any text
+    signatures: tuple[str, ...] = ()  # all of the run's but their signs, in alphabetical order; `*` stands for any text
     cluster: str = "local"
     workload: str = "register"
 
