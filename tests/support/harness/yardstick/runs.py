@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.failure import list_other_forms
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.observer import observe_run
@@ -65,8 +65,8 @@ def find_mistake(case, result):
         return "the behaviour never showed"
     signatures = sorted(select_failures(result.findings))
     # Each rollback is judged alone, so one may prove a loss while the next leaves only a sign of it.
-    rules = {signature.partition("/")[0] for signature in signatures}
-    decided = [signature for signature in signatures if rules.isdisjoint(get_anomaly_type(signature).sign_of)]
+    signs = {form for signature in signatures for form in list_other_forms(signature)}
+    decided = [signature for signature in signatures if signature not in signs]
     are_expected = len(decided) == len(case.signatures) and all(map(fnmatchcase, decided, case.signatures))
     if result.outcome == case.outcome and are_expected:
         return None
