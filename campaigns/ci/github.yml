@@ -6,6 +6,10 @@ on:
     - cron: "0 20 * * *"
   workflow_dispatch:
 
+permissions:
+  contents: read
+  actions: read # for the artifacts of earlier nights
+
 jobs:
   campaign:
     runs-on: ubuntu-latest
@@ -35,6 +39,7 @@ jobs:
       # With the findings of earlier nights, the summary shows since when a failure exists, and which were not seen.
       # With the bisections and the search history, both continue where they stopped.
       - uses: actions/cache/restore@v5
+        id: history
         with:
           path: |
             results/*-20*Z*/findings.json
@@ -43,6 +48,20 @@ jobs:
             results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: splitbrain-
+      # GitHub evicts a cache after seven days without use, or earlier if the repository's caches exceed their limit.
+      - name: Restore the same files from the last artifact
+        if: steps.history.outputs.cache-matched-key == ''
+        continue-on-error: true
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          for night in $(gh run list --workflow "$GITHUB_WORKFLOW" --event schedule --json databaseId --jq '.[].databaseId'); do
+            gh run download "$night" --name splitbrain --dir "$RUNNER_TEMP" || continue
+            tar -tzf "$RUNNER_TEMP/results.tar.gz" |
+              grep -E '^results/([^/]+/(findings|bisections|bisected/[^/]+)|\.search/[^/]+)\.json$' |
+              tar -xzf "$RUNNER_TEMP/results.tar.gz" --files-from -
+            break
+          done
 
       # A cancelled job signals only its shell. With `exec`, the campaign stops and writes its summary.
       - name: Run the campaign
