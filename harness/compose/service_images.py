@@ -20,7 +20,7 @@ from splitbrain.harness.compose.docker_compose_cli import ComposeSource, build_i
 from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.containers.image_cache import record_image_use
-from splitbrain.harness.containers.images import Image, ProgressReporter
+from splitbrain.harness.containers.images import CACHE_MOUNT_NAMESPACE, Image, ProgressReporter
 from splitbrain.harness.containers.store_image import DOCKERFILE_REPOSITORY
 
 BUILD_PROJECT_NAME = "splitbrain-build"
@@ -124,7 +124,9 @@ def _build_service_images(source: ComposeSource, project: Project, report_progre
             platform = {"platform": service.platform} if service.platform else {}
             if platform:
                 build.pop("platforms", None)  # Only the service's own platform is needed.
-            services[name] = {"build": build, "image": _choose_tag(build | platform), **platform}
+            tag = _choose_tag(build | platform)
+            build["args"] = {**build.get("args", {}), CACHE_MOUNT_NAMESPACE: tag}
+            services[name] = {"build": build, "image": tag, **platform}
     if not services:
         return {}
     report_progress(f"building the images of {', '.join(services)}")

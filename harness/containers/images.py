@@ -31,6 +31,8 @@ ANSI_COLOUR_CODE = re.compile(r"\x1b\[[0-9;]*m")
 BUILD_PROGRESS_PREFIXES = (" --->", "Step ", "Removing ")
 MACHINES_BY_DOCKER_ARCHITECTURE = {"amd64": "x86_64", "arm64": "aarch64"}
 LARGE_IMAGE_MEGABYTES = 100
+# `RUN --mount=type=cache` often holds a build folder. This build argument keeps it apart from those of other revisions.
+CACHE_MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
 LABEL_PACKAGES = "splitbrain.packages"
 CONTAINER_PATH_VARIABLE = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -173,7 +175,8 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
 def build_image_with_buildkit(tag: str, dockerfile: Path) -> None:
     """The SDK has only the legacy builder. Raises `ClusterError`."""
     environment = {**os.environ, **choose_context_variables(), "DOCKER_BUILDKIT": "1"}
-    command = ["docker", "build", "--tag", tag, "--file", str(dockerfile), str(dockerfile.parent)]
+    command = ["docker", "build", "--build-arg", f"{CACHE_MOUNT_NAMESPACE}={tag}"]
+    command += ["--tag", tag, "--file", str(dockerfile), str(dockerfile.parent)]
     problem = f"{dockerfile} needs BuildKit, through the command `docker` with its plugin buildx"
     try:
         subprocess.run(command, env=environment, capture_output=True, errors="replace", check=True)
