@@ -316,6 +316,8 @@ class System:
     """Regular expressions for lines in a node's log that are never reported as errors."""
     expected_crashes: Sequence[str]
     """Regular expressions for the messages or signatures of the crashes that the store makes by design."""
+    reuses_builds: bool
+    """Whether `make` starts from another revision's build output. That is safe only if it notices every change."""
 
     # Type checkers compare these methods with their protocols in every adapter. The other protocols are opt-in, because
     # adapters also use names such as `send`, `start` and `transfer` for helpers and for operations of their own.

@@ -36,7 +36,7 @@ from splitbrain.harness.adapters.preparation.dependencies import (
     install_adapter_libraries,
     read_library_versions,
 )
-from splitbrain.harness.adapters.preparation.git_builds import Repository, build_store_from_source
+from splitbrain.harness.adapters.preparation.git_builds import BuiltSources, Repository, build_store_from_source
 from splitbrain.harness.adapters.preparation.image import (
     ensure_adapter_image,
     look_up_image_id,
@@ -175,6 +175,8 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
     """The values of the declared settings, with references in place of secrets."""
     failed_probe: StartupError | None = None
     """Why the server could not be probed. That is the failure of the run, since the store may be the reason."""
+    built_sources: BuiltSources | None = None
+    """Keeps the revision in the cache for as long as a cluster may use it."""
 
     @property
     def metadata(self) -> dict[str, Any]:
@@ -304,26 +306,39 @@ def _split_command(command: str) -> list[str]:
 class CodeUnderTest(msgspec.Struct, frozen=True):
     digest: str
     custom_faults: tuple[str, ...] = ()
+    is_reused: bool = False
+    """Whether the build has inherited files from another revision."""
 
 
 def inspect_code_under_test(
-    adapter_name: str, build: str, cluster: str, print_message: LogMessage, options: tuple[str, ...] = ()
+    adapter_name: str,
+    build: str,
+    cluster: str,
+    print_message: LogMessage,
+    options: tuple[str, ...] = (),
+    *,
+    clean: bool = False,
 ) -> CodeUnderTest:
     """Loads the adapter, builds its store and hashes both. Raises the same errors as `find_and_set_up_adapter`.
 
     For the built-in store, the hash covers the node's modules. For other stores, it covers the adapter, the modules
     that the adapter imports, and the store's programs or image.
+
+    With `clean`, a revision inherits no files even if the adapter reuses builds, and later runs get that build.
     """
     if adapter_name == BUILTIN:
         return CodeUnderTest(str(resolve_build(build, cluster).facts["digest"]))
     image_name = parse_image_build_option(build, cluster)
     image_id = look_up_image_id(image_name) if image_name else ""
     choice = _choose_adapter(adapter_name, build, {"cluster": cluster, "seed": 1}, options, varied_options=())
-    choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_id))
+    choice, loaded, built = _load_and_build(
+        adapter_name, choice, print_message, is_image_build=bool(image_id), clean=clean
+    )
+    is_reused = built is not None and built.is_reused
     custom_faults = tuple(loaded.capabilities.custom_faults)
     if loaded.capabilities.compose:
         _, deployment = load_compose_file_and_build_images(choice, loaded.capabilities, image_name, print_message)
-        return CodeUnderTest(_hash_files(loaded.sources, deployment.compute_digest()), custom_faults)
+        return CodeUnderTest(_hash_files(loaded.sources, deployment.compute_digest()), custom_faults, is_reused)
     if image_id:
         return CodeUnderTest(_hash_files(loaded.sources, image_id), custom_faults)
     # The hash of the store's sources has the form "TRACKED+UNTRACKED". Use only the first part, which covers the files
@@ -331,7 +346,7 @@ def inspect_code_under_test(
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
     files = [*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)]
-    return CodeUnderTest(_hash_files(files, tracked_digest), custom_faults)
+    return CodeUnderTest(_hash_files(files, tracked_digest), custom_faults, is_reused)
 
 
 def find_and_set_up_adapter(
@@ -355,7 +370,7 @@ def find_and_set_up_adapter(
     image_name = None if adapter_name == BUILTIN else parse_image_build_option(build, settings["cluster"])
     choice = _choose_adapter(adapter_name, build, settings, options, varied_options)
     choice = msgspec.structs.replace(choice, role_counts=dict(role_counts or {}))
-    choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_name))
+    choice, loaded, built = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_name))
     for note in loaded.capabilities.notes:
         print_message(note)
     choice = msgspec.structs.replace(choice, settings=loaded.settings)
@@ -379,6 +394,7 @@ def find_and_set_up_adapter(
             client_image,
             deployment=deployment,
             public_settings=public_settings,
+            built_sources=built,
         )
         return adapter.with_settings(cluster="docker", node_count=len(topology.node_ids))
     image = None
@@ -392,6 +408,7 @@ def find_and_set_up_adapter(
         _hash_files(loaded.sources),
         image,
         public_settings=public_settings,
+        built_sources=built,
     )
 
 
@@ -423,15 +440,15 @@ def _choose_adapter(
 
 
 def _load_and_build(
-    adapter_name: str, choice: AdapterChoice, print_message: LogMessage, *, is_image_build: bool
-) -> tuple[AdapterChoice, LoadResult]:
+    adapter_name: str, choice: AdapterChoice, print_message: LogMessage, *, is_image_build: bool, clean: bool = False
+) -> tuple[AdapterChoice, LoadResult, BuiltSources | None]:
     """Loads an adapter, installs its libraries and builds its store.
 
     The returned `AdapterChoice` also names the folders of the libraries and of the built sources.
     """
     if adapter_name == BUILTIN:
         # Other adapters are loaded in a subprocess. The built-in adapter is trusted, so it may run in this process.
-        return choice, load_adapter_and_call_prepare(choice)
+        return choice, load_adapter_and_call_prepare(choice), None
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()
@@ -442,15 +459,16 @@ def _load_and_build(
     loaded = _load_in_subprocess(choice)
     if build:
         _require_build_support(adapter_name, build, loaded)
-    if loaded.capabilities.repository:
-        make = () if is_image_build else loaded.capabilities.make
-        sources = build_store_from_source(
-            _open_repository(loaded.capabilities, adapter_name), build, make, print_message
-        )
-        choice = msgspec.structs.replace(choice, source=str(sources.folder))
-        loaded = _load_in_subprocess(choice)
-        loaded.settings["facts"] = {**sources.metadata, **loaded.settings.get("facts", {})}
-    return choice, loaded
+    if not loaded.capabilities.repository:
+        return choice, loaded, None
+    repository = _open_repository(loaded.capabilities, adapter_name)
+    make = () if is_image_build else loaded.capabilities.make
+    reuse = loaded.capabilities.reuses_builds
+    built = build_store_from_source(repository, build, make, print_message, reuse=reuse, clean=clean)
+    choice = msgspec.structs.replace(choice, source=str(built.folder))
+    loaded = _load_in_subprocess(choice)
+    loaded.settings["facts"] = {**built.metadata, **loaded.settings.get("facts", {})}
+    return choice, loaded, built
 
 
 def _provide_libraries(choice: AdapterChoice, print_message: LogMessage) -> AdapterChoice:

@@ -163,6 +163,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     repository: str = ""
     """The absolute path of the store's sources."""
     make: tuple[str, ...] = ()
+    reuses_builds: bool = False
     settings: dict[str, Any] = {}
     """The values of the declared settings in this run."""
     settings_with_choices: tuple[str, ...] = ()
@@ -439,6 +440,7 @@ class _OptionalDeclarations(TypedDict):
     log_errors: list[str]
     log_ignore: list[str]
     expected_crashes: list[str]
+    reuses_builds: bool
     has_local_state: bool
     notes: list[str]
     protocol: ProtocolDeclaration | None
@@ -460,6 +462,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "log_errors": optional_attributes.read_log_patterns(system, "log_errors"),
             "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
             "expected_crashes": optional_attributes.read_log_patterns(system, "expected_crashes"),
+            "reuses_builds": optional_attributes.read_flag(system, "reuses_builds"),
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
             "notes": optional_attributes.describe_ignored_attributes(system),
             "protocol": read_protocol_declaration(system),
@@ -561,7 +564,7 @@ def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) 
     if program := find_client_program(system):
         if program.from_source and not system.repository:
             raise ClientProgramError("the client program has `from_source`, so the adapter must name its `repository`")
-        build_client_program(program)
+        build_client_program(program, is_of_revision=program.from_source and system.build.startswith("git:"))
         sources += program.list_files()
     return LoadResult(capabilities, dict(system.settings), version_command, sources)
 

@@ -27,7 +27,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.preparation.git_builds import Repository
+from splitbrain.harness.adapters.preparation.git.checkout import BorrowingClone
+from splitbrain.harness.adapters.preparation.git.repository import Repository
 from splitbrain.harness.adapters.preparation.image import (
     look_up_image_id,
     parse_image_build_option,
@@ -330,7 +331,9 @@ def _unpack_commit(commit: str, paths: list[str], folder: Path) -> None:
         folder.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as temporary_folder:
             archive, unpacked = Path(temporary_folder, "packed.zip"), Path(temporary_folder, "unpacked")
-            open_project_repository().run_git("archive", f"--output={archive}", commit, "--", *paths)
+            # A partial clone lacks the files of older commits, and only another clone may fetch them.
+            clone = BorrowingClone(open_project_repository(), Path(temporary_folder, "clone"))
+            clone.run_git("archive", f"--output={archive}", commit, "--", *paths)
             shutil.unpack_archive(archive, unpacked)
             rename_folder_unless_exists(unpacked, folder)
     except OSError as error:

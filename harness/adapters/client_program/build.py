@@ -12,6 +12,7 @@ import shutil
 import subprocess
 
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
+from splitbrain.harness.adapters.preparation.build_environment import make_environment, make_revision_environment
 
 MAX_BUILD_OUTPUT_LINES = 30
 
@@ -20,7 +21,7 @@ class ClientProgramError(Exception):
     """The client program is missing, or cannot be built."""
 
 
-def build_client_program(program: ClientProgram) -> None:
+def build_client_program(program: ClientProgram, *, is_of_revision: bool) -> None:
     """Runs `make`, and verifies that the program exists.
 
     Raises `ClientProgramError` if the build fails or the program is missing.
@@ -28,7 +29,8 @@ def build_client_program(program: ClientProgram) -> None:
     if not program.folder.is_dir():
         raise ClientProgramError(f"`folder` of the client program is {program.folder}, and there is no such folder")
     if program.make:
-        _run_make(program)
+        environment = make_revision_environment(program.folder) if is_of_revision else make_environment(program.folder)
+        _run_make(program, environment)
     executable = program.command[0]
     if "/" in executable:
         if not shutil.which(program.folder / executable):
@@ -43,7 +45,7 @@ def build_client_program(program: ClientProgram) -> None:
         )
 
 
-def _run_make(program: ClientProgram) -> None:
+def _run_make(program: ClientProgram, environment: dict[str, str]) -> None:
     folder_fd = os.open(program.folder, os.O_RDONLY)
     try:
         # The lock keeps parallel test runs from building the program at the same time.
@@ -51,6 +53,7 @@ def _run_make(program: ClientProgram) -> None:
         build = subprocess.run(
             program.make,
             cwd=program.folder,
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

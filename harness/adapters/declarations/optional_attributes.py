@@ -35,6 +35,7 @@ EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "log_ignore": ((list, tuple), 'a list of regular expressions such as ["expected panic"]'),
     "expected_crashes": ((list, tuple), 'a list of regular expressions such as ["panic: cannot sync"]'),
     "custom_faults": ((Mapping,), 'a dict from names to subclasses of CustomFault, such as {"reshard": Reshard}'),
+    "reuses_builds": ((bool,), "True or False"),
 }
 MAY_HARM_BYSTANDERS = (
     "they may harm other users of the cluster; to send them, list them in the adapter's external_requests"
@@ -76,6 +77,10 @@ def _read_declaration(adapter: System, name: str) -> Any:
     if not isinstance(value, types):
         raise DeclarationError(f"{name} is {value!r}; it must be {expected}")
     return value
+
+
+def read_flag(adapter: System, name: str) -> bool:
+    return bool(_read_declaration(adapter, name))
 
 
 def read_candidate_values_of_random_settings(

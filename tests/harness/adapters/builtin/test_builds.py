@@ -175,6 +175,19 @@ def test_shallow_clone_error_says_how_to_fetch_the_rest(
         resolve_build("git:HEAD~1", "local")
 
 
+def test_older_revisions_of_a_partial_clone_are_fetched_elsewhere(
+    tree: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commit_node(tree, "second")
+    run_git(tree, "config", "uploadpack.allowFilter", "true")
+    partial = tmp_path / "partial"
+    run_git(tmp_path, "clone", "-q", "--filter=blob:none", f"file://{tree}", str(partial))
+    monkeypatch.setattr(builds, "PROJECT_ROOT", partial)
+    before = set(partial.rglob("*"))
+    assert run_node(resolve_build("git:HEAD~1", "local")) == "first []\n"
+    assert set(partial.rglob("*")) == before
+
+
 def test_git_build_outside_a_clone_is_a_usage_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(builds, "PROJECT_ROOT", tmp_path)
     with pytest.raises(UsageError, match=r"(?s)needs a git clone.*use \./splitbrain in a clone"):
