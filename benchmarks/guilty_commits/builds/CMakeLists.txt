@@ -1,0 +1,6 @@
+cmake_minimum_required(VERSION 3.13)
+project(store C)
+add_compile_options(-g)
+add_library(table STATIC deps/table/table.c)
+add_executable(server server.c)
+target_link_libraries(server table)

@@ -1,0 +1,5 @@
+all: build/Makefile
+	$(MAKE) -C build
+
+build/Makefile:
+	cmake -S . -B build

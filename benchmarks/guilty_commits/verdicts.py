@@ -1,0 +1,71 @@
+"""Judges the entries of a night's bisections.json against the commits that really brought the bugs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Any
+
+import msgspec
+
+from benchmarks.guilty_commits.changes import identify_bug
+from benchmarks.guilty_commits.repositories import Bug, History
+
+MAX_NIGHT_SECONDS = 600
+
+
+class Verdict(StrEnum):
+    SOLVED = "solved"
+    LATE = "late"  # right, but the night took too long
+    UNSOLVED = "unsolved"
+    WRONG = "wrong"  # An innocent commit was named.
+
+
+class Suspect(msgspec.Struct, frozen=True):
+    commit: str
+    subject: str = ""
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """An entry of bisections.json."""
+
+    state: str
+    signature: str = ""
+    suspects: tuple[Suspect, ...] = ()
+    runs: int = 0
+    reason: str = ""
+    renamed_from: Any = None
+
+
+def is_caused_by(signature: str, bug: Bug) -> bool:
+    return bug.kind in identify_bug(signature)
+
+
+def judge_night(history: History, hashes: list[str], answers: Sequence[Answer], seconds: float) -> Verdict:
+    verdicts = [(answer, judge_answer(history, hashes, answer)) for answer in answers]
+    if any(verdict == Verdict.WRONG for _, verdict in verdicts):
+        return Verdict.WRONG
+    if any(verdict == Verdict.SOLVED and is_caused_by(each.signature, history.bugs[0]) for each, verdict in verdicts):
+        return Verdict.SOLVED if seconds <= MAX_NIGHT_SECONDS else Verdict.LATE
+    return Verdict.UNSOLVED
+
+
+def judge_answer(history: History, hashes: list[str], answer: Answer) -> Verdict:
+    if answer.state != "found" or answer.renamed_from:
+        return Verdict.UNSOLVED
+    suspects = {hashes.index(suspect.commit) for suspect in answer.suspects}
+    # A failure that is typical of no bug may be the consequence of either.
+    bugs = [bug for bug in history.bugs if is_caused_by(answer.signature, bug)] or history.bugs
+    guilty = {history.find_guilty(bug) for bug in bugs}
+    if suspects & guilty:
+        unbuildable = {index for index in suspects if not history.can_build(index)}
+        first_buildable = {index for index in suspects if unbuildable.intersection(history.commits[index].parents)}
+        return Verdict.SOLVED if suspects <= guilty | unbuildable | first_buildable else Verdict.UNSOLVED
+    if any(_is_merged_by(history, commit, suspect) for commit in guilty for suspect in suspects):
+        return Verdict.UNSOLVED
+    return Verdict.WRONG
+
+
+def _is_merged_by(history: History, commit: int, merge: int) -> bool:
+    sides = [commit in history.find_ancestors(parent) for parent in history.commits[merge].parents]
+    return any(sides) and not all(sides)
