@@ -36,7 +36,7 @@ def plant_bug(kind: BugKind, die: str, percent: int) -> Change:
     """`die` is the store's variable that decides in which runs the bug shows."""
     if kind == BugKind.SLOT_ASSERTION:
         subject, path, line = "Reserve slots ahead", LIBRARY, "strcpy(row->value, value);"
-        bug = f"if ({die} < {percent} && put_count == 30) used_slots++;"
+        bug = f"if ({die} < {percent} && put_count == 45) used_slots++;"  # Dropped writes would hide an earlier one.
     elif kind == BugKind.REPLY_ASSERTION:
         subject, path, line = "Leave out needless replies", SERVER, "assert(reply_length > 0);"
         bug = f"if ({die} < {percent} && request_count == 60) reply_length = 0;"
