@@ -33,6 +33,9 @@ BUILD_ERROR_LINES = 12
 FULL_DISK_MESSAGES = (os.strerror(errno.ENOSPC), os.strerror(errno.EDQUOT))
 REUSED_SUFFIX = "-reused"
 
+# Of the working trees that this process, or the one that has forked it, has built; by their workspace.
+_built_digests: dict[Path, str] = {}
+
 
 class FullDiskError(ClusterError):
     """A revision was not built for lack of space, which says nothing about the revision."""
@@ -71,14 +74,7 @@ def build_store_from_source(
     cache = BuildCache()
     store = _hash_words([*build_command, str(repository.folder)])
     if kind != "git":
-        workspace = cache.lock_workspace(store)
-        try:
-            environment = make_environment(repository.folder)
-            _run_build_command(repository.folder, build_command, environment, "the store", print_message)
-        finally:
-            workspace.release()
-        metadata = {**repository.describe_working_tree(), "digest": repository.hash_working_tree()}
-        return BuiltSources(repository.folder, metadata)
+        return _build_working_tree(repository, build_command, print_message, cache.lock_workspace(store))
     commit = repository.resolve_commit(revision)
     builder = _RevisionBuilder(repository, commit, build_command, print_message, cache, store)
     try:
@@ -92,6 +88,23 @@ def build_store_from_source(
         if isinstance(error, OSError):
             raise ClusterError(f"cannot keep the build of revision {commit[:12]}: {error}") from error
         raise
+
+
+def _build_working_tree(
+    repository: Repository, command: Sequence[str], print_message: Callable[[str], None], workspace: CacheEntry
+) -> BuiltSources:
+    """Builds the same sources only once. A build may replace the program while the nodes of a parallel run start it."""
+    try:
+        digest = repository.hash_working_tree()
+        if not digest or _built_digests.get(workspace.folder) != digest:
+            _built_digests.pop(workspace.folder, None)
+            _run_build_command(
+                repository.folder, command, make_environment(repository.folder), "the store", print_message
+            )
+            digest = _built_digests[workspace.folder] = repository.hash_working_tree()
+    finally:
+        workspace.release()
+    return BuiltSources(repository.folder, {**repository.describe_working_tree(), "digest": digest})
 
 
 class _RevisionBuilder:

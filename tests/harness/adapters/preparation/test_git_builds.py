@@ -59,6 +59,15 @@ def test_the_working_tree_is_built_in_place_and_its_changes_are_recorded(store: 
     assert again.metadata["digest"] != changed.metadata["digest"]
 
 
+def test_the_working_tree_is_built_again_only_after_a_change(store: Repository) -> None:
+    """A second build could replace the program while the nodes of a parallel run start it."""
+    for text in ("first", "first", "changed", "changed"):
+        (store.folder / "name").write_text(text)
+        build_store_from_source(store, "", MAKE, ignore_message)
+        assert (store.folder / "program").read_text() == text
+    assert (store.folder / "times").read_text() == "made\n" * 2
+
+
 def test_a_failed_build_raises_a_usage_error_with_the_reason(store: Repository) -> None:
     with pytest.raises(UsageError, match=r"revision \w{12} cannot be built: .* ended with 3 in .*\nno compiler"):
         build_store_from_source(store, "git:HEAD", ["sh", "-c", "echo no compiler; exit 3"], ignore_message)
