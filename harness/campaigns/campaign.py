@@ -64,6 +64,7 @@ from splitbrain.harness.run_dir import ResultsWriteError, require_writable_resul
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.signals import is_terminating
 
 HASHED_PACKAGES = ("harness", "checker", "workloads")
 EXPERIMENTS_SHARE = 1 / 3  # of the time after the comparisons; they get more if the bisections end early
@@ -127,7 +128,7 @@ def run_campaign(
             if report.ended:
                 shrink_new_failures(report, progress)
                 report = _run_comparisons(report, progress)
-            if report.ended:
+            if report.ended and not is_terminating():
                 _explain_failures(report, bisections, progress, runs_ended, with_experiments=with_experiments)
             report = add_violations_of_experiments(report)
             for warning in find_typos_by_runs(report.known, report.gather_observations()):
@@ -160,7 +161,7 @@ def _explain_failures(
         )
         bisections.run_all(report, seconds, min(EXPERIMENTS_SHARE * seconds, wanted_seconds))
     # This comes last, because it may leave threads behind, and all other steps fork.
-    if with_experiments:
+    if with_experiments and not is_terminating():
         run_experiments_on_new_failures(report, progress, time.monotonic() - started)
 
 
@@ -216,8 +217,10 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     for cell_index, cell in enumerate(report.metadata.cells):
         if not cell.against:
             continue
-        progress.print_message(f"comparing {format_campaign_configuration_label(cell.plan)} with {cell.against}")
         unfinished = replace(report, ended=False)
+        if is_terminating():
+            return unfinished
+        progress.print_message(f"comparing {format_campaign_configuration_label(cell.plan)} with {cell.against}")
         try:
             write_campaign_outputs(unfinished)
             spec = _build_comparison_spec(cell, report.folder)

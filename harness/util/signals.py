@@ -20,6 +20,7 @@ STDOUT_AND_STDERR_FDS = (1, 2)
 class _InterruptState:
     defer_depth: int = 0
     is_pending: bool = False
+    is_terminating: bool = False
     # Records which of stdout and stderr are terminals. This is checked at start-up, because isatty() returns False once
     # the terminal has hung up.
     terminal_fds: tuple[int, ...] = ()
@@ -52,7 +53,13 @@ def reset_interrupts_after_fork() -> None:
     _state.is_pending = False
 
 
+def is_terminating() -> bool:
+    """Returns whether SIGTERM or SIGHUP has arrived. Unlike Ctrl-C, they come once, so no further step may start."""
+    return _state.is_terminating
+
+
 def _handle_stop_signal(signal_number: int, _frame: object) -> None:
+    _state.is_terminating |= signal_number in {signal.SIGTERM, signal.SIGHUP}
     if signal_number == signal.SIGHUP:
         # SIGHUP means that the terminal is gone. Output is discarded, so that write errors cannot abort the clean-up.
         for fd in _state.terminal_fds:
