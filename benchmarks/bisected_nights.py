@@ -24,12 +24,13 @@ from msgspec.structs import replace
 
 from benchmarks.figures import format_heading
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, run_batch_job
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
 from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
 from splitbrain.harness.campaigns.bisection.night_search import OLDER_PRIOR
-from splitbrain.harness.campaigns.bisection.recipes import Recipe
-from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence
+from splitbrain.harness.campaigns.bisection.reproducers import REPLAY, Reproducer
 from splitbrain.harness.campaigns.executors.local_process_pool import WorkerPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.sightings import GroupStatus
@@ -65,18 +66,19 @@ class ScriptedBug(NamedTuple):
     rates: list[float]  # by commit
 
 
-class ScriptedStore(Recipe):
+class ScriptedStore(Reproducer):
     """A commit's hash is its number. The first bug that strikes ends the run."""
 
     def __init__(self, bugs: Sequence[ScriptedBug], broken: set[int], rng: Random) -> None:
-        super().__init__(Plan())
+        super().__init__(REPLAY, Plan())
         self.bugs = bugs
         self._broken = broken
         self._rng = rng
 
-    def build_commit(self, commit: str, _progress: ProgressReporter) -> None:
+    def build_commit(self, commit: str, _progress: ProgressReporter, **_: bool) -> bool:
         if int(commit) in self._broken:
             raise UsageError("it does not build")
+        return False
 
     def draw_failure(self, commit: int) -> str | None:
         struck = [bug.signature for bug in self.bugs if self._rng.random() < bug.rates[commit]]
@@ -93,8 +95,8 @@ class ScriptedStore(Recipe):
 class QueuePool(WorkerPool):
     """Its jobs end in the order in which they began."""
 
-    def __init__(self, recipe: Recipe, size: int = PARALLEL_RUNS) -> None:
-        self._recipe = recipe
+    def __init__(self, reproducers: Sequence[Reproducer], size: int = PARALLEL_RUNS) -> None:
+        self._reproducers = reproducers
         self._size = size
         self._jobs: list[Job] = []
 
@@ -105,7 +107,7 @@ class QueuePool(WorkerPool):
         self._jobs.append(job)
 
     def poll_results(self) -> list[JobResult]:
-        return [run_batch_job(self._recipe, self._jobs.pop(0))]
+        return [run_batch_job(self._reproducers, self._jobs.pop(0))]
 
     def count_active_jobs(self) -> int:
         return len(self._jobs)
@@ -170,7 +172,11 @@ def simulate_history(rng: Random) -> Trial:
         for signature, builds in history.items():
             is_missed = signature == BUG and is_older and night < EARLIER_NIGHTS
             tonight = BuildRuns(str(head), 0 if is_missed else seen.count(signature), count)
-            if tonight.failed and signature not in searches and (search := _begin_search(signature, tonight, builds)):
+            if (
+                tonight.failed
+                and signature not in searches
+                and (search := _begin_search(store, signature, tonight, builds))
+            ):
                 searches[signature] = search
             builds.insert(0, tonight)
         # The most frequent comes first.
@@ -195,29 +201,31 @@ def _script_store(rng: Random, heads: Sequence[int], first_bad: int, rate: float
     return ScriptedStore(bugs, {each for each in commits if each not in heads and rng.random() < 1 / 15}, rng)
 
 
-def _begin_search(signature: str, tonight: BuildRuns, earlier: Sequence[BuildRuns]) -> FailureSearch | None:
+def _begin_search(
+    store: ScriptedStore, signature: str, tonight: BuildRuns, earlier: Sequence[BuildRuns]
+) -> FailureSearch | None:
     good_end = find_good_end(tonight, earlier, GroupStatus.NEW)
     if good_end is None:
         return None
     commits = [CommitEvidence(str(each), "") for each in range(int(good_end.commit), int(tonight.commit) + 1)]
     spec = FailureSearchSpec(older_prior=OLDER_PRIOR, usual_rate=tonight.least_rate)
-    return FailureSearch(commits, BisectedFailure(Failure(signature)), spec)
+    return FailureSearch(commits, BisectedFailure(Failure(signature)), [store], spec)
 
 
 def _spend_night(store: ScriptedStore, searches: Sequence[FailureSearch]) -> None:
     limit = sum(search.run_count for search in searches) + BISECTION_RUNS
     for search in searches:
-        runner = FailureRunner(search, store, QueuePool(store), SilentProgress())
+        runner = FailureRunner(search, QueuePool([store]), SilentProgress())
         runner.run_search(lambda _seconds: sum(each.run_count for each in searches) < limit)
 
 
 def _judge_search(search: FailureSearch, first_bad: int) -> Answer:
-    state, suspects, _ = search.conclude()
-    if state == BisectionState.OLDER:
+    conclusion = search.conclude()
+    if conclusion.state == BisectionState.OLDER:
         return Answer.OLDER
-    if state != BisectionState.FOUND:
+    if conclusion.state != BisectionState.FOUND:
         return Answer.NONE
-    return Answer.RIGHT if str(first_bad) in {suspect.commit for suspect in suspects} else Answer.WRONG
+    return Answer.RIGHT if str(first_bad) in {suspect.commit for suspect in conclusion.suspects} else Answer.WRONG
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from benchmarks.guilty_commits.repositories import (
     write_repository,
 )
 from benchmarks.guilty_commits.table import format_table
-from benchmarks.guilty_commits.verdicts import Answer, Suspect, Verdict, judge_night
+from benchmarks.guilty_commits.verdicts import Answer, Details, Suspect, Verdict, judge_night
 
 SEEDS = range(1000, 1060)
 LOSS = "adapter: lost-update"
@@ -93,7 +93,7 @@ def make_example():
 
 
 def answer(signature, *suspects, state="found", renamed_from=""):
-    return Answer(state, signature, tuple(Suspect(str(each)) for each in suspects), renamed_from=renamed_from)
+    return Answer(state, signature, tuple(Suspect(str(each)) for each in suspects), details=Details(renamed_from))
 
 
 @pytest.mark.parametrize(

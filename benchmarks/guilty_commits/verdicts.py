@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Any
 
 import msgspec
 
@@ -26,6 +25,10 @@ class Suspect(msgspec.Struct, frozen=True):
     subject: str = ""
 
 
+class Details(msgspec.Struct, frozen=True):
+    renamed_from: str = ""
+
+
 class Answer(msgspec.Struct, frozen=True):
     """An entry of bisections.json."""
 
@@ -34,7 +37,7 @@ class Answer(msgspec.Struct, frozen=True):
     suspects: tuple[Suspect, ...] = ()
     runs: int = 0
     reason: str = ""
-    renamed_from: Any = None
+    details: Details = msgspec.field(default=Details(), name="answer")
 
 
 def is_caused_by(signature: str, bug: Bug) -> bool:
@@ -51,7 +54,7 @@ def judge_night(history: History, hashes: list[str], answers: Sequence[Answer], 
 
 
 def judge_answer(history: History, hashes: list[str], answer: Answer) -> Verdict:
-    if answer.state != "found" or answer.renamed_from:
+    if answer.state != "found" or answer.details.renamed_from:
         return Verdict.UNSOLVED
     suspects = {hashes.index(suspect.commit) for suspect in answer.suspects}
     # A failure that is typical of no bug may be the consequence of either.

@@ -83,6 +83,8 @@ MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
 ELECTION_GRACE_NS = 3 * SECOND
 MAX_NAMED_KEYS = 5
 BEFORE_RUN_NS = -1
+ANY_EFFECT_CRITERION = "faults that took effect"
+CRASH_POINT_CRITERION = "crashes at crash points"
 STORED_PLACES_CRITERION = "holds at the scenario's places"
 
 ADVICE_LONGER_RUN = "use a longer --time"
@@ -143,7 +145,7 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
             criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
     if log.schedule:
         effective_count = sum(FaultPhase.TOOK_EFFECT in phases for phases in phases_reached_by_each_fault(log).values())
-        criteria.append(_minimum_count_criterion("faults that took effect", 1, effective_count, "use another --seed"))
+        criteria.append(_minimum_count_criterion(ANY_EFFECT_CRITERION, 1, effective_count, "use another --seed"))
     return criteria
 
 
@@ -321,7 +323,7 @@ def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     advice = ADVICE_LONGER_RUN
     if log.faults.crash_visits and not any(visit.seen for visit in log.faults.crash_visits):
         advice = "the nodes changed no file in `node.data`; let the store keep its data there"
-    return [_minimum_count_criterion("crashes at crash points", 1, count, advice)]
+    return [_minimum_count_criterion(CRASH_POINT_CRITERION, 1, count, advice)]
 
 
 # --- Criteria for the load ---

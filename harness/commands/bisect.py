@@ -9,16 +9,18 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.conclusion import MAX_LISTED_COMMITS, BisectionState, describe_suspects
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
-from splitbrain.harness.campaigns.bisection.recipes import make_replay_recipe
-from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence
+from splitbrain.harness.campaigns.bisection.reproducers import REPLAY, FreshSeeds, make_replays
 from splitbrain.harness.campaigns.bisection.result import BisectResult, summarize_search
-from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR
+from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
-from splitbrain.harness.campaigns.bisection.store_history import open_store_history
+from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
 from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.commands.run_options import (
@@ -55,12 +57,12 @@ from splitbrain.harness.util.text import format_count, join_with_and
 
 HELP = """Find the commit that introduced a failure, even an intermittent one, or a slowdown.
 
-With --run, the failing run is repeated on revisions between a good and a bad one. On real nodes it is repeated as it
-was, up to the failure; in the simulator, each repetition has different delays, disks and clocks. With --limit, each
-revision runs side by side with the good one, as in `compare`.
+With --run, the failing run is repeated on revisions between a good and a bad one. If that seldom fails, or does not fit
+a revision, fresh seeds take over. A commit is named only once new runs of it and of its parent have confirmed it. With
+--limit, each revision runs side by side with the good one, as in `compare`.
 
-Each step names the suspect so far. Revisions that do not build or start are skipped. To bisect your own store, give its
-adapter a `repository`: see docs/bisect.md.
+Revisions that do not build or start are skipped. To bisect your own store, give its adapter a `repository`: see
+docs/bisect.md.
 
 Exit status: 0 found, 2 usage error or the ends are not good and bad, 3 interrupted.
 
@@ -180,39 +182,48 @@ def _bisect_failure(good: str, bad: str, run: str, cluster: str, error: float, j
     cluster = parse_cluster_type(cluster or scenario.plan.cluster)
     if cluster == "sim":
         require_builtin_store(scenario, run)
-    commits = _list_commits(scenario.plan, good, bad, progress)
-    recipe = make_replay_recipe(source, cluster, out.absolute(), progress)
-    spec = FailureSearchSpec(
-        error, recipe.batch_size, may_adopt_related_form=True, earlier_recurrence=scenario.recurrence
-    )
-    search = FailureSearch(commits, BisectedFailure.of(scenario, cluster), spec)
+    history, commits = _open_range(scenario.plan, good, bad, progress)
+    replays = make_replays(REPLAY, source, cluster, out.absolute(), progress)
+    reproducers = [replays, FreshSeeds(replays.plan)]
+    spec = FailureSearchSpec(error, may_adopt_related_form=True, is_renamed=history.is_renamed)
+    search = FailureSearch(commits, BisectedFailure.of(scenario, cluster), reproducers, spec)
+    runner = FailureRunner(search, make_local_pool(reproducers, jobs), progress)
     with contextlib.suppress(KeyboardInterrupt):
-        FailureRunner(search, recipe, make_local_pool(recipe, jobs), progress).run_search()
-    state, _, reason = search.conclude()
-    if state == BisectionState.OLDER:
-        raise UsageError(
-            f"{good} fails in the same way, so the bug is older than these commits: choose an earlier revision as the"
-            " good one"
-        )
-    if state == BisectionState.IMPOSSIBLE:
-        hint = ": is that the revision that the run tested?" if search.is_failure_missing else ""
-        raise UsageError(reason + hint)
-    return summarize_search(search, signature=search.target.failure.signature)
+        search.run_into_merges(runner.run_search, history, progress)
+    conclusion = search.conclude()
+    if conclusion.state == BisectionState.OLDER:
+        older = f"{good} fails in the same way, so the bug is older than these commits"
+        parts = [older, conclusion.describe_former_names(), "choose an earlier revision as the good one"]
+        raise UsageError("; ".join(filter(None, parts)))
+    if conclusion.state == BisectionState.IMPOSSIBLE and search.is_failure_missing:
+        raise UsageError(f"{conclusion.reason}: is that the revision that the run tested?")
+    return _summarize(search, history, signature=search.target.failure.signature)
 
 
 def _bisect_slowdown(good: str, bad: str, plan: Plan, limits: dict[str, float], error: float) -> BisectResult:
     progress = make_progress_reporter(threaded=False)
-    search = SlowdownSearch(_list_commits(plan, good, bad, progress), limits, error)
+    history, commits = _open_range(plan, good, bad, progress)
+    search = SlowdownSearch(commits, limits, error)
     runner = SlowdownRunner(search, plan, progress)
     with contextlib.suppress(KeyboardInterrupt):
-        runner.run_search()
-    state, _, reason = search.conclude()
-    if state == BisectionState.IMPOSSIBLE:
-        raise UsageError(reason)
-    return summarize_search(search, limit=search.limit)
+        search.run_into_merges(runner.run_search, history, progress)
+    return _summarize(search, history, limit=search.limit)
 
 
-def _list_commits(plan: Plan, good: str, bad: str, progress: ProgressReporter) -> list[CommitEvidence]:
+def _summarize(search: Search, history: StoreHistory, *, signature: str = "", limit: str = "") -> BisectResult:
+    conclusion = search.conclude()
+    if conclusion.state == BisectionState.IMPOSSIBLE:
+        left = [describe_suspects(conclusion.suspects)] if conclusion.suspects else []
+        raise UsageError("\n".join([conclusion.reason, *left]))
+    result = summarize_search(search, signature=signature, limit=limit)
+    if conclusion.state != BisectionState.FOUND:
+        return result
+    return replace(result, command=history.format_show_command(result.suspects[0].commit, result.answer.last_good))
+
+
+def _open_range(
+    plan: Plan, good: str, bad: str, progress: ProgressReporter
+) -> tuple[StoreHistory, list[CommitEvidence]]:
     history = open_store_history(plan, progress)
     if history is None:
         raise UsageError(
@@ -222,16 +233,21 @@ def _list_commits(plan: Plan, good: str, bad: str, progress: ProgressReporter) -
     commits = history.list_range(good, bad)
     if len(commits) == 1:
         raise UsageError(f"no commit between {good} and {bad} changes the store")
-    return commits
+    return history, commits
 
 
 def _print_bisect_result(result: BisectResult) -> None:
     print_plain(result.message)
+    if len(result.suspects) > MAX_LISTED_COMMITS:
+        for suspect in result.suspects:
+            print_plain(f"  {suspect.commit[:SHORT_HASH_LENGTH]} {suspect.title}")
     totals = f"{format_count(result.runs, 'run')} of {format_count(len(result.commits), 'commit')}"
     if skipped := sum(bool(commit.skip_reason) for commit in result.commits):
         totals += f", {skipped} of which could not be tested"
     print_plain(totals)
     if result.signature:
-        print_plain(f"only {result.signature} counted as the failure")
+        print_plain(f"the failure was {result.signature}")
     if result.other_failures:
         print_plain(f"some runs also had a violation: {', '.join(result.other_failures)}")
+    if result.command:
+        print_plain(f"to read the change: {result.command}")

@@ -1,33 +1,40 @@
-"""Tells the failure that a bisection follows from the other failures of a revision.
+"""Reads from a run what matters to a bisection: which failures it had, and whether its checks have finished.
 
-One run that wrongly counts as failed makes a good commit bad, while one that wrongly counts as passed only makes the
-failure seem rarer. So only one signature counts, and not the related ones that `replay` accepts.
+One run that wrongly counts as failed makes a good commit bad. So a related signature, which `replay` accepts, is not
+the failure here. `failure_evidence.py` has the two exceptions.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Collection, Iterable, Sequence
+from functools import lru_cache
 
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
-from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
-from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_accepted, match_failure
+from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, STORE_CHECKS, Finding, sort_root_causes_first
 from splitbrain.harness.diagnosis.links import get_time_ns
-from splitbrain.harness.diagnosis.signatures import drop_offsets
+from splitbrain.harness.diagnosis.signatures import drop_offsets, parse_signature
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
-from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.runner.classification import classify_run
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
+
+# A run that misses one of these coverage requirements has not seen the store after its faults. The others ask for more
+# load or more faults than a short scenario has, although that can show its failure.
+REQUIREMENT_OF_THE_END = re.compile(r"^final reads|^updates after the last fault$| in time$| recovered$")
+HARMLESS_CHECKS = frozenset({Check.GUARANTEE_HELD, Check.PASS_CRITERION, Check.CONTROL})
 
 
 class BisectedFailure:
-    """`is_exact` is false if the original failure is likely to come back under another signature."""
+    def __init__(self, original: Failure, known: Sequence[Failure] = (), *, is_exact: bool = True) -> None:
+        """`is_exact` is false if the original failure is likely to come back under another signature.
 
-    def __init__(self, original: Failure, *, is_exact: bool = True) -> None:
+        An older bug may give the same signature under other conditions. So what the `known` failures cover is not it.
+        """
         self.failure = original
         self.is_exact = is_exact
-        self.of_good_end: set[str] = set()  # the signatures of older bugs
+        self._known = known
 
     @classmethod
     def of(cls, scenario: Scenario, cluster: str) -> BisectedFailure:
@@ -36,65 +43,65 @@ class BisectedFailure:
         is_decided = bool(scenario.signature) and not get_anomaly_type(original.signature).is_undecided
         return cls(original, is_exact=is_decided and (cluster == "sim") == (scenario.plan.cluster == "sim"))
 
-    def count_runs(self, runs: Sequence[RunResult]) -> tuple[int, int]:
-        """Returns how many runs have the failure, and how many lack it although nothing hid it."""
-        others = [run for run in runs if not self._is_among(run.findings)]
-        return len(runs) - len(others), sum(_is_complete(run) and not self._is_among(run.symptoms) for run in others)
+    def list_signatures(self, run: RunResult) -> tuple[str, ...]:
+        """This failure gets its own signature, even if that is of an earlier release or another build."""
+        return tuple(sorted(set(map(self._sign, self._select_new_failures(run)))))
 
-    def count_doubtful_passes(self, runs: Sequence[RunResult]) -> int:
-        """If this failure or one of a run's is undecided, such as `stale-or-lost`, the two may be the same."""
-
-        def may_be_same(seen: Failure) -> bool:
-            is_undecided = any(get_anomaly_type(each.signature).is_undecided for each in (self.failure, seen))
-            is_related = match_failure(self.failure, seen) is not Match.DIFFERENT
-            return is_undecided and is_related and seen.signature not in self.of_good_end
-
-        passes = (run for run in runs if self.count_runs([run]) == (0, 1))
-        return sum(any(may_be_same(identify(each)) for each in run.findings if each.is_store_failure) for run in passes)
-
-    def find_time_ns(self, run: RunResult) -> int | None:
+    def find_time_ns(self, run: RunResult, other_signatures: Collection[str] = ()) -> int | None:
         """Returns when a run first showed the failure, or None if it did not."""
-        return min((get_time_ns(each) for each in run.findings if self._is_among([each])), default=None)
+        signatures = {self.failure.signature, *other_signatures}
+        findings = (each for each in self._select_new_failures(run) if self._sign(each) in signatures)
+        return min(map(get_time_ns, findings), default=None)
 
-    def list_other_violations(self, run: RunResult) -> list[str]:
-        """Leaves out an undecided anomaly that may be this failure, as when a run has stopped at it."""
-        others = (identify(each) for each in run.findings if each.is_store_failure and not self._is_among([each]))
+    def is_checked_by(self, run: RunResult) -> bool:
+        """Returns whether the run lacks the failure, and would have reported it."""
+        is_doubtful = self.failure.signature in map(self._sign, self._select_failures((*run.symptoms, *run.findings)))
+        # A revision that serves nothing cannot show a wrong response.
+        if run.operations.get("ok") == 0 or is_doubtful or any(map(self._may_hide, run.findings)):
+            return False
+        if run.outcome == Outcome.VIOLATION and run.observation:
+            return run.observation.is_complete
+        return not any(finding.check in NODE_FAILURE_CHECKS for finding in run.findings)
+
+    def list_related_forms(self, run: RunResult) -> list[str]:
+        """The root causes come first."""
+        findings = sort_root_causes_first(run.findings)
+        return [self._sign(each) for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT]
+
+    def _may_hide(self, finding: Finding) -> bool:
+        if finding.check == Check.PASS_CRITERION:
+            return bool(REQUIREMENT_OF_THE_END.search(finding.subject))
+        if finding.check == Check.UNDECIDED:
+            return parse_signature(self.failure.signature).rule not in STORE_CHECKS
+        return not finding.is_violation and finding.check not in HARMLESS_CHECKS
+
+    def _select_failures(self, findings: Iterable[Finding]) -> list[Finding]:
         return [
-            other.signature
-            for other in others
-            if not get_anomaly_type(other.signature).is_undecided
-            or match_failure(self.failure, other) is Match.DIFFERENT
+            each for each in findings if (each.is_failure if self.failure.is_unexplained else each.is_store_failure)
         ]
 
-    def adopt_related_form(self, bad_runs: Sequence[RunResult]) -> bool:
-        """Switches to the commonest related form that only the bad revision has. Returns whether there is one."""
-        findings = (finding for run in bad_runs for finding in sort_root_causes_first(run.findings))
-        forms = Counter(
-            identify(each).signature for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT
-        )
-        candidates = [form for form, _ in forms.most_common() if form not in self.of_good_end]
-        if candidates:
-            self.failure = Failure(candidates[0])
-        return bool(candidates)
+    def _select_new_failures(self, run: RunResult) -> list[Finding]:
+        seen = (sighting.failure for sighting in (run.observation.sightings if run.observation else ()))
+        covered = {
+            each.signature for each in seen if any(match_accepted(mark, each) is Match.SAME for mark in self._known)
+        }
+        return [each for each in self._select_failures(run.findings) if identify(each).signature not in covered]
 
-    def _is_among(self, findings: Iterable[Finding]) -> bool:
-        is_unexplained = self.failure.is_unexplained
-        counted = (each for each in findings if each.is_store_failure or (is_unexplained and each.is_failure))
-        return any(self._is_same(identify(finding)) for finding in counted)
-
-    def _is_same(self, seen: Failure) -> bool:
-        own, other = (Failure(drop_offsets(each.signature)) for each in (self.failure, seen))
-        is_mutual = match_failure(own, other) is match_failure(other, own) is Match.SAME
+    def _sign(self, finding: Finding) -> str:
+        seen, own = identify(finding), drop_offsets(self.failure.signature)
         former = () if self.failure.signature_in_1_2 else (*seen.former_signatures, drop_offsets(seen.signature_in_1_2))
-        return is_mutual or own.signature in former
+        is_own = own in former or is_same_signature(own, seen.signature)
+        return self.failure.signature if is_own else drop_offsets(seen.signature)
 
 
-def _is_complete(run: RunResult) -> bool:
-    """A short scenario is often inconclusive just because it tests little. An unexplained failure may hide one."""
-    if run.operations.get("ok") == 0:  # A revision that serves nothing cannot show a wrong response.
-        return False
-    if run.outcome != Outcome.VIOLATION:
-        return run.outcome != Outcome.INFRASTRUCTURE and not classify_run(run).has_failure
-    if run.observation:
-        return run.observation.is_complete
-    return not any(finding.check in NODE_FAILURE_CHECKS for finding in run.findings)
+@lru_cache(maxsize=4096)
+def is_same_signature(one: str, other: str) -> bool:
+    first, second = Failure(drop_offsets(one)), Failure(drop_offsets(other))
+    return match_failure(first, second) is match_failure(second, first) is Match.SAME
+
+
+@lru_cache(maxsize=4096)
+def may_be_same(one: str, other: str) -> bool:
+    """An undecided anomaly, such as `stale-or-lost`, may be any of several others."""
+    is_undecided = any(get_anomaly_type(each).is_undecided for each in (one, other))
+    return is_undecided and match_failure(Failure(one), Failure(other)) is not Match.DIFFERENT

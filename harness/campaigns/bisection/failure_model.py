@@ -21,7 +21,8 @@ are the probabilities in percent, where commit 0 stands for a bug that is older 
 Commit 2 needs so many passes because the rate is uncertain, and because it may have a lower rate of its own.
 
 If good commits have the failure too, a failing run proves nothing either. The model then has two rates, and looks for
-the commit from which the higher one holds. A *case* is one assumption about the rates.
+the commit from which the higher one holds. A *case* is one assumption about the rates. Each reproducer has rates of its
+own, and so its own model.
 
 R. Waeber, P. Frazier and S. Henderson describe a similar method in "Bisection search with noisy responses" (2013).
 """
@@ -34,8 +35,9 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import special
 
-from splitbrain.harness.campaigns.bisection.record import CommitEvidence
+from splitbrain.harness.campaigns.bisection.failure_evidence import Tally, sum_tallies
 from splitbrain.harness.campaigns.bisection.search import Probabilities, normalize, sum_log_likelihoods
+from splitbrain.harness.util.stats import fisher_exact_p_value
 
 # The candidates for the share of a bad commit's runs that fail. Without a usual rate, all are equally likely.
 FAILURE_RATES = np.geomspace(0.005, 1.0, 25)
@@ -48,12 +50,14 @@ MIN_RATE_WEIGHT = 0.02  # of a rate far below the usual one, so that a few runs 
 NEVER = 1e-9  # stands for a probability of 0, which has no logarithm
 # If good commits fail too: their rate, as a share of that of bad commits. A campaign reports a rise above threefold.
 BACKGROUND_SHARES = (0.01, 0.05, 0.12, 0.22, 0.35)
+MAX_BATCHES_PER_FAILURE = 100  # The origin of a rarer failure would take more runs than a search has.
+MAX_CHANCE_OF_RISE = 0.01
 
 Counts = NDArray[np.int64]  # for each commit: its failures and its passes
 
 
 class FailureModel:
-    def __init__(self, commit_priors: Probabilities, usual_rate: float, *, may_fail_anywhere: bool) -> None:
+    def __init__(self, usual_rate: float, *, may_fail_anywhere: bool) -> None:
         """`usual_rate` is how often the failure is known to come at least in a campaign's own runs, or 0.
 
         A replay has the faults that brought it about, and so seldom fails much less often.
@@ -70,38 +74,47 @@ class FailureModel:
             case_priors = np.outer([1 - VARYING_RATE_PRIOR, VARYING_RATE_PRIOR], rate_priors).ravel()
         distances = np.subtract.outer(np.log(FAILURE_RATES), np.log(FAILURE_RATES)) / np.log(VARYING_RATE_FACTOR)
         self._scatter = special.softmax(-(distances**2) / 2, axis=0)  # P(own rate i | common rate j)
-        self._log_priors = np.log(np.outer(commit_priors, case_priors))
+        self._case_log_priors = np.log(case_priors)
 
-    def compute_probabilities(self, commits: Sequence[CommitEvidence]) -> Probabilities:
-        probabilities: Probabilities = self._compute_joint_posterior(_count_runs(commits)).sum(axis=1)
-        return probabilities
+    def compute_log_likelihoods(self, tallies: Sequence[Tally]) -> NDArray[np.float64]:
+        """Returns that of these runs for each candidate for the first bad commit, up to a constant."""
+        likelihoods: NDArray[np.float64] = np.logaddexp.reduce(self._weigh_cases(_count_runs(tallies)), axis=1)
+        return likelihoods
 
-    def choose_commit(self, commits: Sequence[CommitEvidence], pending: Sequence[int], runs: int) -> int:
-        """Returns the commit whose next `runs` reveal the most. Each of the `pending` ones is getting as many."""
-        counts = _count_runs(commits)
+    def predict_gains(
+        self, tallies: Sequence[Tally], log_priors: NDArray[np.float64], pending: Sequence[int], runs: int
+    ) -> NDArray[np.float64]:
+        """Returns, for each commit, what its next `runs` are expected to reveal.
+
+        Each `pending` one is getting as many. The priors include what other reproducers have shown.
+        """
+        counts = _count_runs(tallies)
         for index in pending:
-            _, passing = self._predict_passing(counts, runs)
+            _, passing = self._predict_passing(counts, log_priors, runs)
             failures = int(passing[index].sum() < 1 / 2)
             counts[index] += (failures, runs - failures)
-        current, passing = self._predict_passing(counts, runs)
+        current, passing = self._predict_passing(counts, log_priors, runs)
         # The runs either all pass, or some fail. This is the entropy that is left on average over these two results.
-        remaining_entropy = _weigh_entropy(passing) + _weigh_entropy(np.maximum(current - passing, 0))
-        remaining_entropy[[bool(commit.skip_reason) for commit in commits]] = np.inf
-        return int(remaining_entropy.argmin())
+        remaining = _weigh_entropy(passing) + _weigh_entropy(np.maximum(current - passing, 0))
+        return _weigh_entropy(current[None]) - remaining
 
-    def _predict_passing(self, counts: Counts, runs: int) -> tuple[Probabilities, Probabilities]:
+    def _predict_passing(
+        self, counts: Counts, log_priors: NDArray[np.float64], runs: int
+    ) -> tuple[Probabilities, Probabilities]:
         """Returns P(commit j is the first bad one), and at [i, j] P(that, and all further runs of commit i pass)."""
-        joint = self._compute_joint_posterior(counts)
+        joint = normalize(self._weigh_cases(counts) + log_priors[:, None])
         more_passes = counts + np.array([0, runs])
         if_bad = np.exp(self._compute_likelihoods_if_bad(more_passes) - self._compute_likelihoods_if_bad(counts))
         if_good = (1 - self._good_rates) ** runs
         # Commit i is bad if j <= i, which is the lower triangle.
         return joint.sum(axis=1), np.where(np.tri(len(counts), dtype=bool), if_bad @ joint.T, joint @ if_good)
 
-    def _compute_joint_posterior(self, counts: Counts) -> Probabilities:
-        """Entry [i, j] is the probability that commit i is the first bad one, and that case j holds."""
+    def _weigh_cases(self, counts: Counts) -> NDArray[np.float64]:
+        """Entry [i, j] is the log-probability of these runs and of case j, if commit i is the first bad one."""
         if_good = _compute_log_likelihoods(counts, self._good_rates)
-        return normalize(sum_log_likelihoods(if_good, self._compute_likelihoods_if_bad(counts)) + self._log_priors)
+        weights = sum_log_likelihoods(if_good, self._compute_likelihoods_if_bad(counts))
+        weights += self._case_log_priors
+        return weights
 
     def _compute_likelihoods_if_bad(self, counts: Counts) -> NDArray[np.float64]:
         """Returns their logarithms, by commit and case. The cases with varying rates come last."""
@@ -112,8 +125,26 @@ class FailureModel:
         return np.hstack([by_rate, highest + np.log(np.exp(by_rate - highest) @ self._scatter)])
 
 
-def _count_runs(commits: Sequence[CommitEvidence]) -> Counts:
-    return np.array([(commit.failures, commit.passes) for commit in commits])
+def has_hidden_origin(tallies: Sequence[Tally], batch_size: int) -> bool:
+    """Returns whether the failure has become much more frequent, and is too old or too rare to trace before that."""
+    first = next((index for index, tally in enumerate(tallies) if tally.failures), None)
+    if first is None or (
+        first and tallies[first].passes < MAX_BATCHES_PER_FAILURE * batch_size * tallies[first].failures
+    ):
+        return False
+    for step in range(first + 1, len(tallies)):
+        before, after = sum_tallies(tallies[first:step]), sum_tallies(tallies[step:])
+        is_clear = before.failures * after.judged < BACKGROUND_SHARES[-1] * after.failures * before.judged
+        chance = (
+            fisher_exact_p_value((before.failures, after.failures), (before.judged, after.judged)) if is_clear else 1
+        )
+        if chance <= MAX_CHANCE_OF_RISE:
+            return True
+    return False
+
+
+def _count_runs(tallies: Sequence[Tally]) -> Counts:
+    return np.array([(tally.failures, tally.passes) for tally in tallies])
 
 
 def _compute_log_likelihoods(counts: Counts, rates: NDArray[np.float64]) -> NDArray[np.float64]:

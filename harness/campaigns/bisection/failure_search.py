@@ -1,146 +1,386 @@
 """Searches for the commit that introduced a failure, even if the failure occurs in only some of the runs.
 
-Both ends are checked first: the bad one must show the failure, and the good one must have had a run with a verdict.
-From then on `failure_model.py` chooses the commits. It returns to the good end as long as that may be bad too.
+1. The bad end must show the failure, with any reproducer (`reproducer_choice.py`). The good end gets a run meanwhile.
+2. `failure_model.py` chooses the commits. It returns to the good end as long as that may be bad too. A commit that no
+   reproducer fits is skipped (`failure_evidence.py`).
+3. Once one suspect is clearly the likeliest, its confirmation begins (`confirmation.py`). Those runs count
+   for the model too, so a parent that fails sends the search on. The search ends when both agree.
 
-A run counts as a failure, as a pass, or as *unjudged*. One that did not start, or that another failure has ended, had
-no chance to show this failure. As a pass it would clear a bad commit, and the search would blame a later one. A commit
-with nearly only such runs is skipped.
+A failure that is much rarer on the earliest commits that have it is still traced to its origin. If that lies before the
+good end, or is too rare to find, the search *follows the rise*, and names the commit that made the failure frequent.
+
+If the adapter reuses builds, one may have had another revision's program. Unless a confirmation on clean builds bears
+their runs out, the search forgets them, and goes on with clean builds.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
-from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
-from splitbrain.harness.campaigns.bisection.failure_model import FailureModel
-from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
+from splitbrain.harness.campaigns.bisection import confirmation as confirming
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure, may_be_same
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Conclusion, Confirmation
+from splitbrain.harness.campaigns.bisection.failure_estimate import FailureEstimate
+from splitbrain.harness.campaigns.bisection.failure_evidence import FailureEvidence, IsRenamed, sum_tallies
+from splitbrain.harness.campaigns.bisection.failure_model import has_hidden_origin
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence, SearchState, Trial
+from splitbrain.harness.campaigns.bisection.reproducer_choice import (
+    MAX_BATCHES_UNTIL_FIRST_FAILURE,
+    has_missed_failure,
+    list_usable,
+    rank_reproducers,
+)
+from splitbrain.harness.campaigns.bisection.reproducers import ObservedRun, Reproducer
 from splitbrain.harness.campaigns.bisection.search import (
+    BAD_BASE_REASON,
     DEFAULT_ERROR,
     MAX_UNSTARTED_RUNS,
-    Conclusion,
     Probabilities,
     Search,
 )
-from splitbrain.harness.diagnosis.failure import identify
-from splitbrain.harness.runner.classification import classify_run
-from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.campaigns.bisection.trials import NO_VERDICT, add_trial, explain_unjudged, make_trial
+from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.util.text import format_count
 
-# Like `MAX_UNSTARTED_RUNS`, for runs that another failure has ended. That one may be intermittent too.
-MAX_HIDDEN_RUNS = 5
-MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
+# The probabilities of a suspect at which its confirmation begins and is given up. Clean builds can take long.
+CONFIRMATION_START, CONFIRMATION_START_AFTER_REUSE, CONFIRMATION_STOP = 0.6, 0.9, 0.3
+MAX_FAILURES_IN_OTHER_FORMS = 15  # of a commit that never shows the failure's own signature
 
 
 class FailureSearchSpec(NamedTuple):
     error: float = DEFAULT_ERROR
-    batch_size: int = 1  # the runs that a commit gets at a time
-    max_batches_until_failure: int = MAX_BATCHES_UNTIL_FIRST_FAILURE  # on the bad end
     older_prior: float | None = None  # By default, the good end is as suspect as any other commit.
     culprits: frozenset[str] = frozenset()  # the commits of other failures
     usual_rate: float = 0.0  # see `FailureModel`
     may_fail_anywhere: bool = False
     may_adopt_related_form: bool = False
-    # The failed and all replays of the scenario before the search. They improve the first estimate of its rate.
-    earlier_recurrence: tuple[int, int] = (0, 0)
+    is_renamed: IsRenamed = lambda *_: False
+
+
+class Step(NamedTuple):
+    """A batch of runs."""
+
+    commit_index: int
+    reproducer: Reproducer
+    needs_clean_build: bool = False
+    is_cut: bool = False
 
 
 class FailureSearch(Search):
     def __init__(
-        self, commits: Sequence[CommitEvidence], target: BisectedFailure, spec: FailureSearchSpec, run_count: int = 0
+        self,
+        commits: Sequence[CommitEvidence],
+        target: BisectedFailure,
+        reproducers: Sequence[Reproducer],
+        spec: FailureSearchSpec,
+        run_count: int = 0,
+        state: SearchState | None = None,
     ) -> None:
-        super().__init__(commits, spec.error, run_count)
+        """The likeliest reproducer comes first."""
+        super().__init__(commits, spec.error, run_count, state)
         self.target = target
-        self.batch_size = spec.batch_size
+        self.reproducers = reproducers
         self._spec = spec
-        priors = _assign_priors(commits, spec)
-        self._model = FailureModel(priors, spec.usual_rate, may_fail_anywhere=spec.may_fail_anywhere)
-        self._latest: tuple[list[tuple[int, int]], Probabilities] | None = None
-        self._runs_of_ends: dict[int, list[RunResult]] = {0: [], self.bad_end: []}  # until the bad end has failed
+        self._related_forms: Counter[str] = Counter()  # on the bad end
+        names = {each.name for each in reproducers}
+        for commit in commits:
+            commit.trials = [trial for trial in commit.trials if trial.reproducer in names]
+        self._update()
 
     def compute_probabilities(self) -> Probabilities:
-        # Each step asks several times.
-        counts = [(commit.failures, commit.passes) for commit in self.commits]
-        if self._latest is None or self._latest[0] != counts:
-            self._latest = counts, self._model.compute_probabilities(self.commits)
-        return self._latest[1]
-
-    def choose_commit(self, pending: Sequence[int] = ()) -> int:
-        """`pending` has the commit of each batch that is under way."""
-        good, bad = self.commits[0], self.commits[-1]
-        # The first run is alone, and only a failure lets the next ones spread over the range.
-        if self.run_count and not (good.failures or good.passes or 0 in pending):
-            return 0
-        if not bad.failures:
-            return self.bad_end
-        return self._model.choose_commit(self.commits, pending, self.batch_size)
-
-    def record_runs(self, index: int, runs: Sequence[RunResult]) -> str:
-        """Returns what they have shown."""
-        evidence, had_bad_end_failed = self.commits[index], bool(self.commits[-1].failures)
-        if index == 0:
-            self.target.of_good_end.update(identify(finding).signature for run in runs for finding in run.findings)
-        failures, passes = self.target.count_runs(runs)
-        if had_bad_end_failed:  # They would make the failure seem rare, and a rare one takes many runs to rule out.
-            passes -= self.target.count_doubtful_passes(runs)
-        evidence.failures += failures
-        evidence.passes += passes
-        evidence.unjudged += len(runs) - failures - passes
-        self.other_failures.update(*map(self.target.list_other_violations, runs))
-        failed_runs = [run for run in runs if classify_run(run).has_failure]
-        max_unjudged = MAX_HIDDEN_RUNS if failed_runs else MAX_UNSTARTED_RUNS
-        if not (failures or passes) and evidence.unjudged >= max_unjudged * (1 + evidence.failures + evidence.passes):
-            self.skip_commit(index, runs[0].reasons[0])
-        if not had_bad_end_failed and index in self._runs_of_ends:
-            self._runs_of_ends[index] += runs
-            if self.commits[-1].failures:
-                earlier_failures, earlier_runs = self._spec.earlier_recurrence
-                evidence.failures += earlier_failures
-                evidence.passes += earlier_runs - earlier_failures
-            elif self._adopt_related_form():
-                return f"following the related failure {self.target.failure.signature}"
-        if failures or passes:
-            return f"fails in {evidence.failures} of {evidence.failures + evidence.passes}"
-        if failed_runs:
-            return f"a run had another failure and does not count: {failed_runs[0].headline}"
-        return f"no verdict: {runs[0].headline}"
+        return self._estimate.probabilities
 
     @property
     def is_failure_missing(self) -> bool:
         """Whether the bad end has had all its tries in vain."""
-        bad = self.commits[-1]
-        return not bad.failures and bad.passes >= self._spec.max_batches_until_failure * self.batch_size
+        has_missed = any(has_missed_failure(each, self._evidence) for each in self.reproducers)
+        return has_missed and not self._list_usable()
 
-    def conclude(self) -> Conclusion:
-        good, bad = self.commits[0], self.commits[-1]
-        if good.failures and not self._spec.may_fail_anywhere:
-            return Conclusion(BisectionState.OLDER)
-        if good.skip_reason:
+    def choose_step(self, pending: Sequence[Step] = ()) -> Step:
+        """`pending` has the batches that are under way."""
+        index, reproducer = self._choose_batch(pending)
+        confirmation, commit = self.state.confirmation, self.commits[index].commit
+        is_cut = bool(reproducer.cut_seconds)
+        if confirmation is None or commit not in {confirmation.commit, confirmation.parent}:
+            return Step(index, reproducer, self.state.needs_clean_builds, is_cut)
+        if is_cut and commit == confirmation.parent:
+            whole_runs = sum(step[:2] == (index, reproducer) and not step.is_cut for step in pending)
+            is_own = reproducer.name == confirmation.reproducer
+            is_cut = is_own and whole_runs >= confirming.count_missing_whole_runs(confirmation)
+        return Step(index, reproducer, needs_clean_build=True, is_cut=is_cut)
+
+    def record_runs(self, step: Step, runs: Sequence[ObservedRun], *, is_reused: bool = False) -> str:
+        """Returns what they have shown."""
+        index, name = step.commit_index, step.reproducer.name
+        commit, former, forms = self.commits[index], self._evidence.former_signatures, self._evidence.other_forms
+        if commit.skip_reason == BAD_BASE_REASON:
+            return ""
+        trials = self._add_trials(step, runs, is_reused=is_reused)
+        batch, confirmation = self._evidence.count_trials(index, trials), self.state.confirmation
+        if not batch.judged:
+            missing = self._evidence.list_missing_faults(index, trials[0]) if batch.lacking else []
+            commit.problem = explain_unjudged(runs, missing)
+        if not all(map(self._evidence.is_followed, (*former, *forms))):
+            self.state.confirmation = None  # It may have counted another bug.
+        elif confirmation and confirmation.reproducer == name and not is_reused:
+            confirming.add_runs(confirmation, commit.commit, batch, is_cut=step.is_cut)
+        tally = self._evidence.get_tallies(name)[index]
+        shown = f"fails in {tally.failures} of {tally.judged}" if batch.judged else commit.problem
+        remarks = self._update()
+        remarks += [f"also following {each}" for each in self._evidence.former_signatures if each not in former]
+        seen = self.other_failures.union(*(trial.signatures for trial in trials))
+        self.other_failures = set(filter(self._is_other_failure, seen))
+        return "; ".join([f"{shown} ({name})", *remarks])
+
+    def skip_commit(self, index: int, reason: str) -> None:
+        super().skip_commit(index, reason)
+        self._update()
+
+    def _conclude_range(self) -> Conclusion:
+        good, bad, evidence = self.commits[0], self.commits[-1], self._evidence
+        conclusion = self._conclude_from_probabilities(may_finish=bool(bad.failures and good.trials))
+        answer = replace(
+            conclusion.answer, former_signatures=evidence.former_signatures, other_forms=evidence.other_forms
+        )
+        if good.failures and not self._may_fail_anywhere:
+            return Conclusion(BisectionState.OLDER, answer=answer)
+        if good.is_excluded:
             return self._explain_skipped_end(0)
-        if bad.skip_reason and not bad.failures:
-            return self._explain_skipped_end(self.bad_end)
         if self.is_failure_missing:
-            runs = f"{format_count(bad.passes, 'run')} of {bad.commit[:SHORT_HASH_LENGTH]}"
+            passes = sum(evidence.get_tallies(each.name)[-1].passes for each in self.reproducers)
+            runs = f"{format_count(passes, 'run')} of {bad.commit[:SHORT_HASH_LENGTH]}"
             return Conclusion(BisectionState.IMPOSSIBLE, reason=f"the failure did not occur in {runs}")
-        return self._conclude_from_probabilities(may_finish=bool(bad.failures and (good.passes or good.failures)))
+        if bad.skip_reason:
+            return self._explain_skipped_end(self.bad_end)
+        if conclusion.state != BisectionState.FOUND:
+            return replace(conclusion, answer=answer)
+        confirmation, group = self.state.confirmation, self._find_likeliest_group(self._estimate.probabilities)
+        is_confirmed = confirmation and confirming.does_hold(confirmation, self._error)
+        if (
+            not (confirmation and is_confirmed)
+            or self._find_second_opinion()
+            or evidence.lacks_own_signature(group[-1])
+        ):
+            return self._conclude_from_probabilities(may_finish=False)
+        answer = replace(
+            answer,
+            confirmation=replace(confirmation),
+            is_rise=any(commit.failures for commit in self.commits[: group.start]),
+            renamed_from=evidence.find_possible_former_name(group, confirmation.failures / confirmation.runs),
+        )
+        return replace(conclusion, answer=answer)
+
+    def _enter_merge(self, merge: Conclusion, commits: Sequence[CommitEvidence]) -> None:
+        super()._enter_merge(merge, commits)
+        self.state.former_signatures, self.state.confirmation = merge.answer.former_signatures, None
+        self._update()
+
+    @property
+    def _may_fail_anywhere(self) -> bool:
+        return self._spec.may_fail_anywhere or self.state.follows_rise
+
+    @property
+    def _has_reused_builds(self) -> bool:
+        return any(trial.is_reused for commit in self.commits for trial in commit.trials)
+
+    def _list_usable(self, *indexes: int) -> list[Reproducer]:
+        return list_usable(self.reproducers, self._evidence, *indexes)
+
+    def _list_proven(self, reproducers: Sequence[Reproducer]) -> list[Reproducer]:
+        return [each for each in reproducers if self._evidence.is_proven(each.name)]
+
+    def _add_trials(self, step: Step, runs: Sequence[ObservedRun], *, is_reused: bool) -> list[Trial]:
+        name = step.reproducer.name
+        trials = [make_trial(name, run, self.target, self._find_time_ns(run), is_reused=is_reused) for run in runs]
+        for trial in trials:
+            add_trial(self.commits[step.commit_index], trial)
+        self._judge_trials()  # These runs may have brought a further signature of the failure.
+        for run, trial in zip(runs, trials, strict=True):
+            step.reproducer.learn(self._find_time_ns(run), is_complete=trial.is_complete)
+            if step.commit_index == self.bad_end:
+                self._related_forms.update(self.target.list_related_forms(run.result))
+        return trials
+
+    def _find_time_ns(self, run: ObservedRun) -> int | None:
+        return self.target.find_time_ns(run.result, (*self._evidence.former_signatures, *self._evidence.other_forms))
+
+    def _rank(self, reproducers: Sequence[Reproducer], pending: Sequence[Reproducer] = ()) -> list[Reproducer]:
+        probabilities = self._estimate.probabilities
+        return rank_reproducers(reproducers, self._evidence, probabilities, self.state.confirmation, pending)
+
+    def _choose_batch(self, pending: Sequence[Step]) -> tuple[int, Reproducer]:
+        under_way = [step.reproducer for step in pending]
+        ranked = self._rank(self._list_usable(), under_way)
+        proven = self._list_proven(ranked)
+        # The first run is alone, and only a failure lets the next ones spread over the range.
+        if self.run_count and not self.commits[0].trials and all(step.commit_index for step in pending):
+            return 0, (proven or ranked)[0]
+        if not self.commits[-1].failures:
+            return self.bad_end, self._rank(self._list_usable(self.bad_end), under_way)[0]
+        if batch := self._choose_confirming_batch(ranked, pending):
+            return batch
+        fitting = {
+            index: [each for each in ranked if self._evidence.does_fit(each.name, index)]
+            for index, commit in enumerate(self.commits)
+            if not commit.skip_reason
+        }
+        reproducers = {index: (self._list_proven(each) or proven)[0] for index, each in fitting.items()}
+        index = self._estimate.choose_commit(reproducers, [step.commit_index for step in pending])
+        return self._prepare_batch(index, fitting[index])
+
+    def _prepare_batch(self, index: int, fitting: Sequence[Reproducer]) -> tuple[int, Reproducer]:
+        """Returns a batch on the bad end instead, if the reproducer has to fail more before its passes can count."""
+        best = fitting[0]
+        tallies = self._evidence.get_tallies(best.name)
+        tally, failures = tallies[index], sum_tallies(tallies).failures
+        if not self._evidence.is_proven(best.name):
+            # That is worth it only if the commit can be tested at all.
+            return self.bad_end if self._list_proven(fitting) or tally.passes else index, best
+        # After few failures, most faults seem needed.
+        is_too_strict = tally.lacking > max(MAX_UNSTARTED_RUNS * (1 + tally.passes), failures)
+        may_learn = tallies[-1].runs < MAX_BATCHES_UNTIL_FIRST_FAILURE * best.batch_size
+        return self.bad_end if is_too_strict and may_learn else index, best
+
+    def _choose_confirming_batch(
+        self, ranked: Sequence[Reproducer], pending: Sequence[Step]
+    ) -> tuple[int, Reproducer] | None:
+        """Returns None if it has nothing to add, so that the model chooses."""
+        group, confirmation = self._find_likeliest_group(self._estimate.probabilities), self.state.confirmation
+        suspect, parent = group[-1], group.start - 1
+        if not (confirmation or self._is_worth_confirming(group)):
+            return None
+        best = next(each for each in ranked if each in self._list_usable(suspect, parent))
+        if confirmation is None:
+            return self.bad_end, best  # No proven reproducer fits both.
+        reproducer = next(each for each in ranked if each.name == confirmation.reproducer)
+
+        def count_pending(index: int, used: Reproducer) -> int:
+            return sum(step[:2] == (index, used) for step in pending) * used.batch_size
+
+        if (opinion := self._find_second_opinion()) and count_pending(parent, opinion[0]) < opinion[1]:
+            return parent, opinion[0]
+        if confirming.does_hold(confirmation, self._error):
+            return (suspect, reproducer) if self._evidence.lacks_own_signature(suspect) else None
+        if not self._evidence.is_proven(best.name):
+            return self.bad_end, best
+        counts = (count_pending(index, reproducer) for index in (suspect, parent))
+        return suspect if confirming.is_turn_of_suspect(confirmation, *counts) else parent, reproducer
+
+    def _find_second_opinion(self) -> tuple[Reproducer, int] | None:
+        assert self.state.confirmation
+        parent = self._find_likeliest_group(self._estimate.probabilities).start - 1
+        others = [each for each in self._list_usable(parent) if each.name != self.state.confirmation.reproducer]
+        return confirming.find_second_opinion(others, self._evidence, parent)
+
+    def _is_other_failure(self, signature: str) -> bool:
+        """An undecided anomaly may be this failure, as when a run has stopped at it."""
+        is_doubtful = get_anomaly_type(signature).is_undecided and may_be_same(self.target.failure.signature, signature)
+        return not (is_doubtful or self._evidence.is_followed(signature))
+
+    def _update(self) -> list[str]:
+        """Draws all conclusions from the trials. Returns how the search has changed its course."""
+        remarks = []
+        self._weigh_evidence()
+        if self._adopt_related_form():
+            remarks.append(f"following the related failure {self.target.failure.signature}")
+        if not self._may_fail_anywhere and any(
+            has_hidden_origin(self._evidence.get_tallies(each.name), each.batch_size) for each in self.reproducers
+        ):
+            self.state.follows_rise = True
+            self._weigh_evidence()
+            remarks.append("the failure is older, but was much rarer: searching for the commit that made it frequent")
+        if self._are_forms_another_bug():
+            self.state.ignores_other_forms, self.state.confirmation = True, None
+            self._weigh_evidence()
+            remarks.append("the related failures seem to be another bug, and no longer count")
+        if self._skip_branch_if_base_is_bad():
+            self._weigh_evidence()
+        self._update_confirmation()
+        if self._has_reused_builds and self._is_reuse_in_doubt():
+            self.state.needs_clean_builds, self.state.follows_rise, self.state.confirmation = True, False, None
+            for commit in self.commits:
+                commit.trials = [trial for trial in commit.trials if not trial.is_reused]
+            return [*remarks, "a reused build may be wrong: starting again with clean builds", *self._update()]
+        return remarks
+
+    def _judge_trials(self) -> None:
+        signatures = (self.target.failure.signature, *self.state.former_signatures)
+        self._evidence = FailureEvidence(
+            self.commits, signatures, self._spec.is_renamed, with_forms=not self.state.ignores_other_forms
+        )
+
+    def _weigh_evidence(self) -> None:
+        self._judge_trials()
+        evidence, proven = self._evidence, self._list_proven(self.reproducers)
+        for index, commit in enumerate(self.commits):
+            total = evidence.count_trials(index, commit.trials)
+            commit.failures = total.failures
+            commit.passes = sum_tallies(evidence.get_tallies(each.name)[index] for each in proven).passes
+            commit.unjudged = total.runs - commit.failures - commit.passes
+            if not commit.is_excluded:
+                reason = commit.problem.removeprefix(NO_VERDICT) or "no run has tested the failure"
+                commit.skip_reason = "" if self._list_usable(index) else reason
+        priors = _assign_priors(self.commits, self._spec)
+        self._estimate = FailureEstimate(
+            priors, evidence, proven, self._spec.usual_rate, may_fail_anywhere=self._may_fail_anywhere
+        )
+
+    def _is_worth_confirming(self, group: range) -> bool:
+        threshold = CONFIRMATION_START_AFTER_REUSE if self._has_reused_builds else CONFIRMATION_START
+        is_likely = self._estimate.probabilities[group].sum() >= min(threshold, 1 - self._error)
+        return bool(group.start and not self._has_base(group) and is_likely and self.commits[group[-1]].failures)
+
+    def _update_confirmation(self) -> None:
+        """Starts, keeps or ends it. One that holds keeps its reproducer."""
+        probabilities, earlier = self._estimate.probabilities, self.state.confirmation
+        group = self._find_likeliest_group(probabilities)
+        suspect, parent = group[-1], group.start - 1
+        pair = self.commits[suspect].commit, self.commits[parent].commit
+        if earlier and ((earlier.commit, earlier.parent) != pair or probabilities[group].sum() < CONFIRMATION_STOP):
+            self.state.confirmation = earlier = None
+        if not (earlier or self._is_worth_confirming(group)):
+            return
+        usable = self._list_usable(suspect, parent)
+        names = [each.name for each in self._list_proven(usable)]
+        if not names:
+            self.state.confirmation = None
+            if not usable:
+                self.skip_commit(parent, "no reproducer fits both this commit and the next one")
+        elif not (earlier and earlier.reproducer in names and confirming.does_hold(earlier, self._error)):
+            best = self._rank(self._list_proven(usable))[0].name
+            if not (earlier and earlier.reproducer == best):
+                self.state.confirmation = Confirmation(*pair, best)
+
+    def _are_forms_another_bug(self) -> bool:
+        first = next((index for index, commit in enumerate(self.commits) if commit.failures), 0)
+        return self.commits[first].failures >= MAX_FAILURES_IN_OTHER_FORMS and self._evidence.lacks_own_signature(first)
+
+    def _is_reuse_in_doubt(self) -> bool:
+        has_no_suspect = self._conclude_range().state in {BisectionState.OLDER, BisectionState.IMPOSSIBLE}
+        commits = enumerate(self.commits)
+        return has_no_suspect or any(confirming.has_reuse_misled(*each, self._evidence) for each in commits)
 
     def _adopt_related_form(self) -> bool:
-        bad, good_runs, bad_runs = self.commits[-1], *self._runs_of_ends.values()
-        is_hopeless = not self.target.is_exact or self.is_failure_missing or bool(bad.skip_reason)
-        if not (self._spec.may_adopt_related_form and is_hopeless and good_runs):
+        """Switches to the commonest related form that only the bad end has, if the failure itself stays away."""
+        is_hopeless = not self.target.is_exact or not self._list_usable()
+        if (
+            not (self._spec.may_adopt_related_form and is_hopeless and self.commits[0].trials)
+            or self.commits[-1].failures
+        ):
             return False
-        if not self.target.adopt_related_form(bad_runs):
-            return False
-        self.other_failures.discard(self.target.failure.signature)
-        for index, runs in self._runs_of_ends.items():
-            end = self.commits[index]
-            end.failures, end.passes = self.target.count_runs(runs)
-            end.unjudged, end.skip_reason = 0, ""
-        return True
+        forms = [form for form, _ in self._related_forms.most_common() if not self._evidence.is_at_good_end(form)]
+        if forms:
+            self.target.failure = Failure(forms[0])
+            self._related_forms.clear()
+            self._weigh_evidence()
+        return bool(forms)
 
 
 def _assign_priors(commits: Sequence[CommitEvidence], spec: FailureSearchSpec) -> Probabilities:

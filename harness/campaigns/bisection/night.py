@@ -14,7 +14,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.night_search import UNFINISHED_REASON, HasTime, NightSearch
-from splitbrain.harness.campaigns.bisection.record import BisectionState, write_bisections
+from splitbrain.harness.campaigns.bisection.record import write_bisections
 from splitbrain.harness.campaigns.bisection.subjects import Subject, SubjectFinder, list_triggers
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
@@ -78,7 +78,7 @@ class NightBisections:
                 for subject in subjects
                 if (history := self._finder.open_history(self._metadata.cells[subject.cell]))
             ]
-            open_searches = [each for each in searches if each.bisection.state == BisectionState.UNFINISHED]
+            open_searches = [each for each in searches if each.bisection.is_open]
             if searches:
                 with interrupt_after(max(0.0, seconds) + OVERTIME_SECONDS):
                     self._advance_searches(searches, has_time_for)
@@ -92,12 +92,13 @@ class NightBisections:
         keys = frozenset((each.status, bucket.cell, bucket.signature) for each in triggers for bucket in each.buckets)
         if keys != self._trigger_keys:
             self._trigger_keys = keys
-            self._open_subjects = [each for each in self._finder.find_subjects(results, triggers) if each.is_open]
+            subjects = self._finder.find_subjects(results, triggers)
+            self._open_subjects = [each for each in subjects if each.bisection.is_open]
 
     def _advance_searches(self, searches: Sequence[NightSearch], has_time_for: HasTime) -> None:
         write_bisections(self._folder, [each.bisection for each in searches])
         for search in searches:
-            if search.bisection.state == BisectionState.UNFINISHED and has_time_for(0):
+            if search.bisection.is_open and has_time_for(0):
                 self._progress.print_message(f"bisecting {search.bisection.name}")
                 found = (each.bisection.culprit for each in searches if each.bisection.signature)
                 culprits = frozenset(culprit.commit for culprit in found if culprit)

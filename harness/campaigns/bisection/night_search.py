@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import pairwise
 from pathlib import Path
 
@@ -11,15 +12,16 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
-from splitbrain.harness.campaigns.bisection.recipes import FreshSeeds, Recipe, make_replay_recipe
 from splitbrain.harness.campaigns.bisection.record import (
     BISECTIONS_FOLDER,
     Bisection,
-    BisectionState,
-    CommitEvidence,
+    SearchState,
+    StoredReproducer,
 )
+from splitbrain.harness.campaigns.bisection.reproducers import REPLAY, FreshSeeds, Reproducer, make_replays
 from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search, describe_doubt
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
@@ -43,7 +45,6 @@ from splitbrain.harness.util.text import format_count
 
 # A rare bug is often first seen long after its commit, however clean the good end has looked.
 OLDER_PRIOR = 0.3
-MAX_REPLAYS_UNTIL_FAILURE = 20  # in batches; then fresh seeds take over
 MAX_BATCHES = 1_000  # in all nights, so that no bisection takes its share of the budget forever
 UNFINISHED_REASON = "the next night goes on"
 # Those of `run` that `bisect --limit` has too. All take a value.
@@ -60,112 +61,131 @@ class NightSearch:
         self._campaign_file = metadata.file
         self._cell = metadata.cells[subject.cell]
         self._prefix = Target.of(self._cell.plan).prefix
-        if subject.is_open:
-            if subject.source:
-                self._keep_scenario(subject.source)
+        if self.bisection.is_open:
+            self._keep_reproducers(subject.reproducers)
+        if self.bisection.state == BisectionState.UNFINISHED:
             self.bisection = replace(self.bisection, reason=UNFINISHED_REASON, command=self._format_command())
 
     def advance(
         self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
     ) -> None:
         """`culprits` are the commits of the night's other failures."""
-        if self.bisection.limit:
-            limits = parse_performance_limits(self.bisection.limit)
-            search = SlowdownSearch(self.bisection.commits, limits, DEFAULT_ERROR, self.bisection.runs)
-            plan = replace(make_comparison_plan(self._cell.plan), out=str(self._folder / BISECTIONS_FOLDER))
-            runner = SlowdownRunner(search, plan, progress, keeps_passes=False)
-            self._run_search(search, runner, has_time_for, MAX_BATCHES)
-            if self.bisection.state == BisectionState.FOUND:
-                self.bisection = replace(self.bisection, limit=search.limit)
-        elif self._search_failure(has_time_for, max_jobs, culprits, progress).is_failure_missing and self._has_fallback:
-            progress.print_message("replays do not bring the failure back: going on with fresh seeds")
-            self._forget_replays()
+        bisection = self.bisection
+        if not bisection.limit:
             self._search_failure(has_time_for, max_jobs, culprits, progress)
-
-    @property
-    def _has_fallback(self) -> bool:
-        return bool(self.bisection.scenario) and not self._cell.scenario
-
-    def _keep_scenario(self, source: str) -> None:
-        """Copies it into tonight's folder. `[keep]` may delete the failed run, and CI keeps only a few files."""
-        path = self._folder / BISECTIONS_FOLDER / f"{compute_failure_group_id(self.bisection.signature)}.json"
-        try:
-            scenario = load_run_or_scenario_to_replay(self._folder.parent, source).scenario
-        except UsageError:
-            self._forget_replays()
             return
+        limits = parse_performance_limits(bisection.limit)
+        search = SlowdownSearch(bisection.commits, limits, DEFAULT_ERROR, bisection.runs, bisection.search)
+        plan = replace(make_comparison_plan(self._cell.plan), out=str(self._folder / BISECTIONS_FOLDER))
+        runner = SlowdownRunner(search, plan, progress, keeps_passes=False)
+        self._run_search(search, runner, has_time_for, MAX_BATCHES, progress)
+        if self.bisection.state == BisectionState.FOUND:
+            self.bisection = replace(self.bisection, limit=search.limit)
+
+    def _keep_reproducers(self, sources: Mapping[str, StoredReproducer]) -> None:
+        """Copies their scenarios into tonight's folder. `[keep]` may delete a run, and CI keeps only a few files."""
+        kept: dict[str, StoredReproducer] = {}
+        for name, source in sources.items():
+            with contextlib.suppress(UsageError):  # The others may do without a scenario that is gone.
+                kept[name] = replace(source, scenario=source.scenario and self._copy_scenario(name, source.scenario))
+        first_scenario = next((each.scenario for each in kept.values() if each.scenario), "")
+        self.bisection = replace(self.bisection, reproducers=kept, scenario=first_scenario)
+
+    def _copy_scenario(self, name: str, source: str) -> str:
+        scenario = load_run_or_scenario_to_replay(self._folder.parent, source).scenario
         if not self.bisection.is_unexplained:  # The run may be named after another of its violations.
             signature = self.bisection.signature.removeprefix(self._prefix)
             scenario = replace(scenario, signature=signature, signature_in_1_2=signature)
+        ids = map(compute_failure_group_id, (self.bisection.signature, *[name] * (name != REPLAY)))
+        path = self._folder / BISECTIONS_FOLDER / f"{'-'.join(ids)}.json"
         path.parent.mkdir(exist_ok=True)
         write_atomically(path, encode_portable_scenario(scenario, path.parent).decode())
-        self.bisection = replace(self.bisection, scenario=str(path.relative_to(self._folder)))
-
-    def _forget_replays(self) -> None:
-        """Fresh seeds have another failure rate, so the counts so far would mislead."""
-        commits = tuple(CommitEvidence(each.commit, each.subject) for each in self.bisection.commits)
-        self.bisection = replace(
-            self.bisection, state=BisectionState.UNFINISHED, scenario="", commits=commits, suspects=()
-        )
+        return str(path.relative_to(self._folder))
 
     def _search_failure(
         self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
-    ) -> FailureSearch:
-        bisection, recipe = self.bisection, self._make_recipe(progress)
+    ) -> None:
+        bisection = self.bisection
+        reproducers = [self._make_reproducer(name, stored, progress) for name, stored in bisection.reproducers.items()]
+        if not reproducers:
+            reason = "its scenario cannot be read any more"
+            self.bisection = replace(bisection, state=BisectionState.IMPOSSIBLE, reason=reason, search=SearchState())
+            return
         spec = FailureSearchSpec(
-            batch_size=recipe.batch_size,
             older_prior=OLDER_PRIOR,
             culprits=culprits,
             usual_rate=bisection.rate,
             may_fail_anywhere=bisection.may_fail_anywhere,
+            is_renamed=self._history.is_renamed,
         )
-        if self._has_fallback:
-            spec = spec._replace(max_batches_until_failure=MAX_REPLAYS_UNTIL_FAILURE)
         signature = bisection.signature.removeprefix(self._prefix)
         # Release 1.2 made no bisections, so this must not match what that called other crashes.
         failure = Failure(signature, is_unexplained=bisection.is_unexplained, signature_in_1_2=signature)
-        search = FailureSearch(bisection.commits, BisectedFailure(failure), spec, bisection.runs)
-        runner = FailureRunner(search, recipe, make_local_pool(recipe, max_jobs), progress)
-        self._run_search(search, runner, has_time_for, MAX_BATCHES * recipe.batch_size)
-        return search
+        target = BisectedFailure(failure, bisection.known)
+        search = FailureSearch(bisection.commits, target, reproducers, spec, bisection.runs, bisection.search)
+        runner = FailureRunner(search, make_local_pool(reproducers, max_jobs), progress)
+        self._run_search(
+            search, runner, has_time_for, MAX_BATCHES * max(each.batch_size for each in reproducers), progress
+        )
 
-    def _make_recipe(self, progress: ProgressReporter) -> Recipe:
-        out, plan = self._folder / BISECTIONS_FOLDER, self._cell.plan
-        if not self.bisection.scenario:
-            return FreshSeeds(self._cell.make_plan_for_seed(plan.seed, str(out)), keeps_passes=False)
-        source = load_run_or_scenario_to_replay(out, str(self._folder / self.bisection.scenario))
-        return make_replay_recipe(source, plan.cluster, out, progress, keeps_passes=False)
+    def _make_reproducer(self, name: str, stored: StoredReproducer, progress: ProgressReporter) -> Reproducer:
+        out, plan, counts = self._folder / BISECTIONS_FOLDER, self._cell.plan, (stored.failures, stored.runs)
+        if not stored.scenario:
+            return FreshSeeds(self._cell.make_plan_for_seed(plan.seed, str(out)), counts, keeps_passes=False)
+        source = load_run_or_scenario_to_replay(out, str(self._folder / stored.scenario))
+        return make_replays(name, source, plan.cluster, out, progress, counts, keeps_passes=False)
 
     def _run_search(
-        self, search: Search, runner: FailureRunner | SlowdownRunner, has_time_for: HasTime, max_runs: int
+        self,
+        search: Search,
+        runner: FailureRunner | SlowdownRunner,
+        has_time_for: HasTime,
+        max_runs: int,
+        progress: ProgressReporter,
     ) -> None:
-        try:
+        def run() -> None:
             runner.run_search(lambda seconds: search.run_count < max_runs and has_time_for(seconds))
+
+        try:
+            search.run_into_merges(run, self._history, progress)
         finally:
-            state, suspects, reason = search.conclude()
-            if state == BisectionState.UNFINISHED and search.run_count >= max_runs:
-                state, reason = BisectionState.IMPOSSIBLE, f"{format_count(search.run_count, 'run')} did not decide it"
-            elif state == BisectionState.UNFINISHED:
-                reason = "; ".join(filter(None, [describe_doubt(search.compute_probabilities()), UNFINISHED_REASON]))
-            others = {*self.bisection.other_failures, *(self._prefix + name for name in search.other_failures)}
-            self.bisection = replace(
-                self.bisection,
-                state=state,
-                suspects=suspects,
-                reason=reason.partition("\n")[0],
-                runs=search.run_count,
-                other_failures=tuple(sorted(others)),
-            )
-            self.bisection = replace(self.bisection, command=self._format_command())
+            self._record_search(search, has_runs_left=search.run_count < max_runs)
+
+    def _record_search(self, search: Search, *, has_runs_left: bool) -> None:
+        conclusion = search.conclude()
+        state, reason, commits, remembered = conclusion.state, conclusion.reason, search.commits, search.state
+        if state == BisectionState.UNFINISHED and has_runs_left:
+            reason = "; ".join(filter(None, [describe_doubt(search.compute_probabilities()), UNFINISHED_REASON]))
+        elif state == BisectionState.UNFINISHED:
+            state, reason = BisectionState.IMPOSSIBLE, f"{format_count(search.run_count, 'run')} did not decide it"
+        if search.is_finished or not has_runs_left:  # Every later night repeats the record, and needs only the counts.
+            commits = [replace(commit, trials=[]) for commit in commits]
+            remembered = SearchState(follows_rise=remembered.follows_rise)
+        others = {*self.bisection.other_failures, *(self._prefix + name for name in search.other_failures)}
+        self.bisection = replace(
+            self.bisection,
+            state=state,
+            suspects=conclusion.suspects,
+            reason=reason.partition("\n")[0],
+            answer=conclusion.answer,
+            runs=search.run_count,
+            other_failures=tuple(
+                sorted(others - {self._prefix + name for name in conclusion.answer.former_signatures})
+            ),
+            commits=tuple(commits),
+            search=remembered,
+        )
+        self.bisection = replace(self.bisection, command=self._format_command())
 
     def _format_command(self) -> str:
         """`bisect` can follow a slowdown, or a violation that good commits lack. Only a night follows the rest."""
         bisection: Bisection = self.bisection
         if bisection.state == BisectionState.FOUND:
-            return self._history.format_show_command(bisection.suspects[0].commit)
+            return self._history.format_show_command(bisection.suspects[0].commit, bisection.answer.last_good)
         if bisection.state == BisectionState.OLDER:
             return ""
-        bad = next((each.commit for each in bisection.commits[1:] if each.failures), bisection.bad)
+        failed = (each.commit for each in bisection.commits[1:] if each.failures and not each.is_on_branch)
+        bad = next(failed, bisection.bad)
         words = [PROGRAM, "bisect", "--good", bisection.good[:SHORT_HASH_LENGTH], "--bad", bad[:SHORT_HASH_LENGTH]]
         if bisection.limit:
             return shlex.join([*words, "--limit", bisection.limit, *_list_slowdown_options(self._cell.plan)])

@@ -3,35 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import StrEnum
 from pathlib import Path
 
 import msgspec
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
+from splitbrain.harness.campaigns.bisection.conclusion import (
+    MAX_LISTED_COMMITS,
+    Answer,
+    BisectionState,
+    Conclusion,
+    Confirmation,
+    Suspect,
+    describe_suspects,
+)
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 from splitbrain.harness.util.text import format_count
 
 BISECTIONS_FILE = "bisections.json"
 BISECTIONS_FOLDER = "bisected"  # in a night's folder, for their scenarios and runs
+# The runs of version 1 may have had another revision's program, and counted although they had not tested the failure.
+BISECTION_VERSION = 2
 
 
-class BisectionState(StrEnum):
-    FOUND = "found"
-    OLDER = "older"  # The good end has it too.
-    UNFINISHED = "unfinished"
-    IMPOSSIBLE = "impossible"
+class Trial(msgspec.Struct, omit_defaults=True):
+    """The facts of a run, or of several runs that agree in them. `failure_evidence.py` says what they prove."""
 
-
-class Suspect(msgspec.Struct, frozen=True):
-    commit: str
-    subject: str  # the user's text, which a page must escape
-    probability: float  # that this is the first bad commit
-
-    @property
-    def label(self) -> str:
-        return f"{self.commit[:SHORT_HASH_LENGTH]} ({self.subject})"
+    reproducer: str
+    signatures: tuple[str, ...] = ()  # of its failures
+    effects: tuple[str, ...] = ()  # the faults that took effect; if it had the bisected failure, only those before it
+    is_complete: bool = True  # whether it lacks the bisected failure, and the check for that has finished
+    is_reused: bool = False  # whether its build had files of another revision
+    count: int = 1
+    seconds: float = 0.0  # of all these runs
 
 
 class CommitEvidence(msgspec.Struct, omit_defaults=True):
@@ -41,9 +47,30 @@ class CommitEvidence(msgspec.Struct, omit_defaults=True):
     subject: str
     failures: int = 0
     passes: int = 0
-    unjudged: int = 0  # runs or pairs that could not start, or in which another failure may have hidden this one
+    unjudged: int = 0  # runs or pairs that have tested nothing, or in which another failure may have hidden this one
     skip_reason: str = ""  # why it gets no further runs
     log_ratios: dict[str, list[float]] = {}  # by figure, for each pair: how much worse it was than the good end
+    trials: list[Trial] = []  # The three counts follow from these.
+    problem: str = ""  # why its latest unjudged run does not count
+    is_excluded: bool = False  # It stays skipped, whatever other runs show.
+    is_on_branch: bool = False  # see `search.py`
+
+
+class StoredReproducer(msgspec.Struct, frozen=True, omit_defaults=True):
+    scenario: str = ""  # relative to the night's folder; without one, seeds are fresh
+    failures: int = 0  # in the campaign's own runs
+    runs: int = 0
+
+
+class SearchState(msgspec.Struct, omit_defaults=True):
+    """What a search must remember besides its commits."""
+
+    confirmation: Confirmation | None = None  # the one under way
+    follows_rise: bool = False  # The failure has turned out to be older than the commit that made it frequent.
+    ignores_other_forms: bool = False  # They have turned out to be another bug.
+    needs_clean_builds: bool = False
+    former_signatures: tuple[str, ...] = ()  # those that were followed before the search entered a merge
+    merge: Conclusion | None = None  # the answer so far, while the search is inside that merge
 
 
 class Bisection(msgspec.Struct, frozen=True):
@@ -53,19 +80,24 @@ class Bisection(msgspec.Struct, frozen=True):
     combination: str  # as in the history
     signature: str = ""  # of the failure, as in its group
     limit: str = ""  # for a slowdown, such as "p50=10%"
-    reason: str = ""  # why it is impossible, or why it is unfinished
+    reason: str = ""  # why it is impossible or unfinished, or why its answer is a merge
     good: str = ""  # The commits at the ends of the range, as far as they are known.
     bad: str = ""
-    # The likeliest candidates for the first bad commit, in that order. A finished search has several only if some
-    # cannot be tested.
+    # The candidates for the first bad commit, the likeliest first. A finished search has several only if some cannot
+    # be tested.
     suspects: tuple[Suspect, ...] = ()
+    answer: Answer = Answer()
     runs: int = 0  # in all nights
-    command: str = ""  # shows the commit that was found, or goes on by hand, or else starts the next night
+    command: str = ""  # shows the change that was found, or goes on by hand, or else starts the next night
     other_failures: tuple[str, ...] = ()  # the signatures of further violations in its runs, on any commit
     status: GroupStatus | None = None  # of the failure, when its bisection began
     # The rest lets the next night go on.
+    version: int = 1
     commits: tuple[CommitEvidence, ...] = ()  # the good end first
-    scenario: str = ""  # the file that is replayed, relative to the night's folder; without one, seeds are fresh
+    reproducers: dict[str, StoredReproducer] = {}  # by name
+    scenario: str = ""  # the first of their files
+    search: SearchState = msgspec.field(default_factory=SearchState)
+    known: tuple[Failure, ...] = ()  # the known failures that did not cover this one when its bisection began
     is_unexplained: bool = False
     rate: float = 0.0  # a lower bound, in the campaign's own runs
 
@@ -76,9 +108,16 @@ class Bisection(msgspec.Struct, frozen=True):
         return self.signature
 
     @property
+    def conclusion(self) -> Conclusion:
+        return Conclusion(self.state, self.suspects, self.reason, self.answer)
+
+    @property
     def culprit(self) -> Suspect | None:
-        """The first bad commit, if the search has found it and ruled out all others."""
-        return self.suspects[0] if self.state == BisectionState.FOUND and len(self.suspects) == 1 else None
+        return self.conclusion.culprit
+
+    @property
+    def is_open(self) -> bool:
+        return self.state == BisectionState.UNFINISHED or self.search.merge is not None
 
     @property
     def may_fail_anywhere(self) -> bool:
@@ -91,32 +130,29 @@ class Bisection(msgspec.Struct, frozen=True):
         has_skipped_end = any(end.skip_reason for end in (*self.commits[:1], *self.commits[-1:]))
         return self.state == BisectionState.IMPOSSIBLE and (has_skipped_end or bool(self.limit))
 
+    @property
+    def commits_left(self) -> list[str]:
+        """All suspects, if they are too many for `describe`."""
+        return [suspect.label for suspect in self.suspects] if len(self.suspects) > MAX_LISTED_COMMITS else []
+
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure."""
         commit_range = f"{self.good[:SHORT_HASH_LENGTH]}..{self.bad[:SHORT_HASH_LENGTH]}"
-        runs = format_count(self.runs, "run")
-        if self.state == BisectionState.IMPOSSIBLE:
-            return f"not bisected: {self.reason}"
+        if self.state == BisectionState.FOUND:
+            is_rise = self.answer.is_rise or self.status == GroupStatus.RISEN
+            template = "{} made it more frequent" if is_rise else "since {}"
+            return self.conclusion.describe_answer(
+                f"beyond {self.limit} {template}" if self.limit else template, self.runs
+            )
         if self.state == BisectionState.OLDER:
-            extent = "as often" if self.may_fail_anywhere else "too"
-            return f"older than these commits: the good end of {commit_range} has it {extent}"
-        if not self.suspects:
-            return f"bisection of {commit_range} unfinished after {runs}: {self.reason}"
-        first = self.suspects[0]
-        if self.state == BisectionState.UNFINISHED:
-            suspect = f"the suspect is {first.label}, with {format_probability(first.probability)}"
-            return f"bisection of {commit_range} unfinished after {runs}: {suspect}; {self.reason}"
-        since = "more frequent since" if self.may_fail_anywhere else "since"
-        since = f"beyond {self.limit} {since}" if self.limit else since
-        if self.culprit:
-            return f"{since} {first.label}, with a probability of {format_probability(first.probability)} after {runs}"
-        others = ", ".join(suspect.commit[:SHORT_HASH_LENGTH] for suspect in self.suspects[1:])
-        return f"{since} {first.label} or one of these, which no run can rule out: {others}"
-
-
-def format_probability(probability: float) -> str:
-    """Rounds down, so that no guess looks certain."""
-    return f"{min(99, int(100 * probability))} %"
+            extent = "as often" if self.may_fail_anywhere or self.search.follows_rise else "too"
+            older = f"older than these commits: the good end of {commit_range} has it {extent}"
+            return "; ".join(filter(None, [older, self.conclusion.describe_former_names()]))
+        left = [describe_suspects(self.suspects)] if self.suspects else []
+        if self.state == BisectionState.IMPOSSIBLE:
+            return "; ".join([f"not bisected: {self.reason}", *left])
+        progress = f"bisection of {commit_range} unfinished after {format_count(self.runs, 'run')}"
+        return f"{progress}: {'; '.join([*left, self.reason])}"
 
 
 def read_bisections(campaign_folder: Path) -> list[Bisection]:

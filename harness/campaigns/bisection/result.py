@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 
 import msgspec
+from msgspec.structs import replace
 
-from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
-from splitbrain.harness.campaigns.bisection.record import BisectionState, Suspect, format_probability
+from splitbrain.harness.campaigns.bisection.conclusion import Answer, BisectionState, describe_suspects
 from splitbrain.harness.campaigns.bisection.search import Search
 
 
@@ -36,11 +36,13 @@ class BisectResult(msgspec.Struct, frozen=True):
     signature: str = ""  # of the failure that was followed
     limit: str = ""  # of the figure that was followed
     other_failures: list[str] = []  # the signatures of further violations, on any commit
+    answer: Answer = Answer()
+    command: str = ""  # shows the change that was found
 
 
 def summarize_search(search: Search, *, signature: str = "", limit: str = "") -> BisectResult:
     """Takes a search that has found its commit, or that was interrupted."""
-    state, suspects, _ = search.conclude()
+    conclusion = search.conclude()
     tested = {
         each.commit: TestedCommit(
             each.commit,
@@ -53,30 +55,23 @@ def summarize_search(search: Search, *, signature: str = "", limit: str = "") ->
         )
         for each, probability in zip(search.commits[1:], search.compute_probabilities().tolist()[1:], strict=True)
     }
-    interrupted = state == BisectionState.UNFINISHED
-    deed = f"is the first to exceed the limit {limit}" if limit else "introduced the failure"
+    # Inside a merge, the answer may still be that merge, with the probability that it had before.
+    suspects = [replace(tested[each.commit], probability=each.probability) for each in conclusion.suspects]
+    if conclusion.state == BisectionState.UNFINISHED:
+        message = f"interrupted: {describe_suspects(conclusion.suspects) if suspects else 'no commit is suspect'}"
+    else:
+        deed = "made the failure more frequent" if conclusion.answer.is_rise else "introduced the failure"
+        deed = f"is the first to exceed the limit {limit}" if limit else deed
+        message = conclusion.describe_answer(f"{{}} {deed}", search.run_count)
     return BisectResult(
-        message=_format_message(suspects, deed, interrupted=interrupted),
-        suspects=[tested[suspect.commit] for suspect in suspects],
+        message=message,
+        suspects=suspects,
         certainty=sum(suspect.probability for suspect in suspects),
         runs=search.run_count,
         commits=list(tested.values()),
-        interrupted=interrupted,
+        interrupted=not search.is_finished,
         signature=signature,
         limit=limit,
         other_failures=sorted(search.other_failures),
+        answer=conclusion.answer,
     )
-
-
-def _format_message(suspects: tuple[Suspect, ...], deed: str, *, interrupted: bool) -> str:
-    likeliest = suspects[0]
-    if interrupted:
-        chance = format_probability(likeliest.probability)
-        return f"interrupted: the likeliest commit so far is {likeliest.label}, with {chance}"
-    if len(suspects) == 1:
-        # Do not understate the chance that the result is wrong. It is printed to the nearest 0.1 %, so adding 0.05 %
-        # rounds it up.
-        error_bound = 1 - likeliest.probability + 0.0005
-        return f"{likeliest.label} {deed}; such a result is wrong in less than {error_bound:.1%} of searches"
-    others = ", ".join(suspect.commit[:SHORT_HASH_LENGTH] for suspect in suspects[1:])
-    return f"{likeliest.label} {deed}, or one of these, which no run can rule out: {others}"

@@ -1,6 +1,7 @@
 """Makes the pairs of runs that a search for a slowdown asks for: `compare`'s, of the good end and one commit.
 
-Only one pair runs at a time, since another would disturb its figures.
+Only one pair runs at a time, since another would disturb its figures. All builds are clean, even if the adapter allows
+reuse: no confirmation follows that would notice another revision's program.
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.bisection.recipes import delete_runs_without_failure
+from splitbrain.harness.adapters.catalog import inspect_code_under_test
+from splitbrain.harness.adapters.preparation.git_builds import FullDiskError
+from splitbrain.harness.campaigns.bisection.reproducers import delete_runs_without_failure
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.campaigns.compare.comparison_result import PairedRuns
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
@@ -55,7 +58,7 @@ class SlowdownRunner:
         self._plan = replace(_drop_unmeasured_faults(plan, search.limits), name=PAIRS_FOLDER)
         self._progress = progress
         self._keeps_passes = keeps_passes
-        self._plans: dict[int, Plan] = {}  # of the commits that have been built
+        self._plans: dict[str, Plan] = {}  # of the commits that have been built
         self._runs: list[tuple[str, RunMetrics]] = []
 
     def run_search(self, has_time_for: Callable[[float], bool] = lambda _seconds: True) -> None:
@@ -73,17 +76,24 @@ class SlowdownRunner:
         return ComparisonSpec(self._plan, f"git:{commits[0].commit}", f"git:{commits[index].commit}")
 
     def _build_commit(self, index: int) -> bool:
-        """Skips it if it does not build."""
-        if index not in self._plans:
-            try:
-                self._plans[index] = validate_builds_and_make_run_plan(self._make_spec(index), self._progress)
-            except (ClusterError, UsageError) as error:
-                self._search.skip_commit(index, str(error))
-                self._progress.print_message(self._search.describe_step(index, ""))
-        return index in self._plans
+        """Skips it if it does not build. The cache may have dropped it since its last pair."""
+        plan, commit = self._plan, self._search.commits[index].commit
+        try:
+            build, print_message = f"git:{commit}", self._progress.print_message
+            inspect_code_under_test(plan.system, build, plan.cluster, print_message, plan.options, clean=True)
+            if commit not in self._plans:
+                self._plans[commit] = validate_builds_and_make_run_plan(self._make_spec(index), self._progress)
+        except FullDiskError:
+            raise
+        except (ClusterError, UsageError) as error:
+            self._search.skip_commit(index, str(error))
+            self._progress.print_message(self._search.describe_step(index, ""))
+            return False
+        return True
 
     def _measure_commit(self, index: int) -> None:
-        search, spec, plan = self._search, self._make_spec(index), self._plans[index]
+        search, spec = self._search, self._make_spec(index)
+        plan = self._plans[search.commits[index].commit]
         # The adapter is the same for all revisions, and the bad end's pairs have checked it.
         plan = replace(plan, skip_adapter_check=plan.skip_adapter_check or index != search.bad_end)
         seed = search.run_count // 2 + 1

@@ -16,8 +16,9 @@ from statistics import fmean, pstdev
 import numpy as np
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
-from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
-from splitbrain.harness.campaigns.bisection.search import MAX_UNSTARTED_RUNS, Conclusion, Probabilities, Search
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Conclusion
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence, SearchState
+from splitbrain.harness.campaigns.bisection.search import MAX_UNSTARTED_RUNS, Probabilities, Search
 from splitbrain.harness.campaigns.bisection.slowdown_model import compute_slowdown_probabilities
 from splitbrain.harness.campaigns.compare.comparison_result import MIN_REAL_CLUSTER_SPREAD
 from splitbrain.harness.campaigns.compare.metrics import METRICS
@@ -29,9 +30,14 @@ MAX_PAIRS_PER_COMMIT = 12  # as in a comparison
 
 class SlowdownSearch(Search):
     def __init__(
-        self, commits: Sequence[CommitEvidence], limits: Mapping[str, float], error: float, run_count: int = 0
+        self,
+        commits: Sequence[CommitEvidence],
+        limits: Mapping[str, float],
+        error: float,
+        run_count: int = 0,
+        state: SearchState | None = None,
     ) -> None:
-        super().__init__(commits, error, run_count)
+        super().__init__(commits, error, run_count, state)
         self.limits = limits
 
     @property
@@ -84,11 +90,15 @@ class SlowdownSearch(Search):
                 self.skip_commit(index, reason)
             return reason
         change = f"{self.figure} {format_change(measured)} in {format_count(len(measured), 'pair')}"
-        if len(measured) >= MAX_PAIRS_PER_COMMIT and not self.is_finished:
+        if not self._skip_branch_if_base_is_bad() and len(measured) >= MAX_PAIRS_PER_COMMIT and not self.is_finished:
             self.skip_commit(index, f"too close to the limit to tell: {change}")
         return change
 
-    def conclude(self) -> Conclusion:
+    def skip_commit(self, index: int, reason: str) -> None:
+        super().skip_commit(index, reason)
+        self._skip_branch_if_base_is_bad()
+
+    def _conclude_range(self) -> Conclusion:
         bad = self.commits[-1]
         conclusion = self._conclude_from_probabilities(may_finish=not self._is_opening)
         if conclusion.state == BisectionState.OLDER:

@@ -7,11 +7,13 @@ again only if it has clearly been gone since, if it is now back or risen, or if 
 Bisecting the same failure every night would take the time of new ones. But a signature can return with another bug, and
 the old answer would then blame the commit of a bug that has been fixed. `cut_at_absence` in `good_end.py` tells the two
 cases apart.
+
+Nothing that release 1.3 has found out is trusted. Its unfinished bisections start again, and its answers lapse.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
@@ -21,8 +23,16 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, cut_at_absence, find_good_end
-from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, read_bisections
+from splitbrain.harness.campaigns.bisection.record import (
+    BISECTION_VERSION,
+    Bisection,
+    StoredReproducer,
+    read_bisections,
+)
+from splitbrain.harness.campaigns.bisection.renames import are_similar
+from splitbrain.harness.campaigns.bisection.reproducers import FRESH_SEEDS, REPLAY
 from splitbrain.harness.campaigns.bisection.slowdown_search import format_limits
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
 from splitbrain.harness.campaigns.compare.comparison_result import LimitStatus, check_ratio_against_limit
@@ -37,9 +47,10 @@ from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.rates import find_rises
 from splitbrain.harness.campaigns.samples import collect_samples
-from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.text import join_with_and
@@ -48,17 +59,14 @@ SHALLOW_REASON = (
     "the clone is shallow; get the whole history with `git fetch --unshallow`, or `fetch-depth: 0` on GitHub"
 )
 WORKERS_REASON = "the runs are made by --workers, but a bisection would run the store on this machine"
+SHRUNK_SCENARIO = "shrunk scenario"
 NO_GOOD_BUILD_REASON = "no earlier night has run this combination on an earlier commit that was free of it"
 
 
 class Subject(NamedTuple):
     bisection: Bisection
     cell: int
-    source: str = ""  # the path of the run or the scenario to replay
-
-    @property
-    def is_open(self) -> bool:
-        return self.bisection.state == BisectionState.UNFINISHED
+    reproducers: Mapping[str, StoredReproducer] = {}  # with the path of each run or scenario
 
 
 class Trigger(NamedTuple):
@@ -67,6 +75,7 @@ class Trigger(NamedTuple):
     status: GroupStatus
     signatures: list[str]
     buckets: list[FailureBucket]  # those with that status, the best example's first
+    marks: Sequence[KnownFailure]
 
 
 def list_triggers(results: CampaignResults, known: Sequence[KnownFailure]) -> list[Trigger]:
@@ -81,7 +90,7 @@ def list_triggers(results: CampaignResults, known: Sequence[KnownFailure]) -> li
                 status, buckets = GroupStatus.RISEN, risen_buckets
         if buckets:
             buckets.sort(key=lambda bucket: (bucket is not best, -bucket.runs))
-            triggers.append(Trigger(status, group.signatures, buckets))
+            triggers.append(Trigger(status, group.signatures, buckets, known))
     return triggers
 
 
@@ -97,11 +106,12 @@ class SubjectFinder:
         self, results: CampaignResults, triggers: Sequence[Trigger], comparisons: Sequence[ComparedBuilds] = ()
     ) -> list[Subject]:
         """Returns the most frequent first, since they take the fewest runs."""
-        subjects = [subject for subject, folder in self._earlier if folder == self._folder or subject.is_open]
+        subjects = [subject for subject, folder in self._earlier if folder == self._folder or subject.bisection.is_open]
         tonight = count_combinations(self._metadata, results) if triggers or comparisons else []
         for trigger in triggers:
             if not any(each.bisection.signature in trigger.signatures for each in subjects):
                 subjects += filter(None, [self._find_failure_subject(trigger, tonight)])
+        subjects = [self._add_reproducers(subject, results, triggers) for subject in subjects]
         cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)
         for index, comparison in zip(cells, comparisons, strict=False):
             if not any(
@@ -139,7 +149,36 @@ class SubjectFinder:
         revision = "HEAD" if cell.plan.build == DEFAULT_BUILD else cell.plan.build.removeprefix("git:")
         if history is None or not history.is_ancestor(bisection.bad, revision):
             return None
-        return Subject(bisection, index, str(folder / bisection.scenario) if bisection.scenario else "")
+        if bisection.version < BISECTION_VERSION:
+            return _restart(bisection, index, folder, history, has_seeds=not cell.scenario)
+        return Subject(bisection, index, _locate_scenarios(bisection.reproducers, folder))
+
+    def _add_reproducers(self, subject: Subject, results: CampaignResults, triggers: Sequence[Trigger]) -> Subject:
+        """Adds those that tonight's runs offer. A regression may have been kept since the bisection began."""
+        bisection, cells = subject.bisection, self._metadata.cells
+        if not bisection.is_open or bisection.limit:
+            return subject
+        own = cells[subject.cell]
+        # Replays of one run would not tell the rise from the failure's usual causes.
+        may_replay = bisection.status != GroupStatus.RISEN or bool(own.scenario)
+        offered: dict[str, StoredReproducer] = {}
+        for bucket in (each for trigger in triggers for each in trigger.buckets):
+            cell, example = cells[bucket.cell], bucket.example
+            if bucket.signature != bisection.signature or _identify_store(cell) != _identify_store(own):
+                continue
+            runs = results.tallies[bucket.cell].run_count
+            counts = (0, 0) if bucket.is_from_experiment else (min(bucket.runs, runs), runs)
+            if may_replay and (cell.scenario or cell.regression) and (source := cell.scenario or example.run):
+                name = f"scenario {cell.scenario}" if cell.scenario else f"regression of seed {cell.all_seeds[0]}"
+                offered[name] = StoredReproducer(source, *counts)
+            if bucket.cell == subject.cell and not cell.scenario:
+                if may_replay and example.scenario and example.is_primary:  # It has only the first failure of its run.
+                    offered[SHRUNK_SCENARIO] = StoredReproducer(example.scenario)
+                if may_replay and example.run:
+                    offered[REPLAY] = StoredReproducer(example.run)
+                offered[FRESH_SEEDS] = StoredReproducer("", *counts)
+        added = {name: source for name, source in offered.items() if name not in subject.reproducers}
+        return subject._replace(reproducers={**subject.reproducers, **added})
 
     def _can_run_here(self, cell: Cell) -> bool:
         return not self._has_workers or cell.plan.cluster == "sim"
@@ -165,8 +204,10 @@ class SubjectFinder:
         if trigger.status == GroupStatus.KNOWN:
             return None
         impossible = None
-        for bucket in trigger.buckets:
-            history = self.open_history(self._metadata.cells[bucket.cell])
+        cells = self._metadata.cells
+        # A regression offers no fresh seeds, and may be too new to have a good end.
+        for bucket in sorted(trigger.buckets, key=lambda each: cells[each.cell].regression):
+            history = self.open_history(cells[bucket.cell])
             if history is None:
                 continue
             bisection = Bisection(
@@ -174,6 +215,7 @@ class SubjectFinder:
                 self._combinations[bucket.cell],
                 bucket.signature,
                 status=trigger.status,
+                known=_list_known_look_alikes(trigger, bucket.signature, cells[bucket.cell]),
                 is_unexplained=bucket.is_unexplained,
             )
             try:
@@ -187,9 +229,7 @@ class SubjectFinder:
             except (UsageError, ClusterError) as error:
                 impossible = impossible or Subject(_make_impossible(bisection, error), bucket.cell)
                 continue
-            # Replays of one run would not tell the rise from the failure's usual causes.
-            source = "" if trigger.status == GroupStatus.RISEN else _choose_source(bucket)
-            return Subject(replace(bisection, rate=runs.least_rate), bucket.cell, source)
+            return Subject(replace(bisection, rate=runs.least_rate), bucket.cell)
         return impossible
 
     def _find_previous_subject(self, trigger: Trigger) -> Subject | None:
@@ -293,17 +333,45 @@ def select_exceeded_limits(comparison: ComparedBuilds) -> dict[str, float]:
     }
 
 
-def _choose_source(bucket: FailureBucket) -> str:
-    """A minimal scenario has only the first failure of its run."""
-    example = bucket.example
-    return example.scenario if example.scenario and example.is_primary else example.run
+def _list_known_look_alikes(trigger: Trigger, signature: str, cell: Cell) -> tuple[Failure, ...]:
+    """Returns those that only their conditions tell from a failure that is new or back."""
+    target = Target.of(cell.plan)
+    known = target.list_known_failures(trigger.marks) if trigger.status != GroupStatus.RISEN else ()
+    own = signature.removeprefix(target.prefix)
+    return tuple(each for each in known if each.conditions and are_similar(each.signature, own))
+
+
+def _identify_store(cell: Cell) -> tuple[str, bool]:
+    """A scenario is replayed on the combination's cluster, but one of the simulator says little about real nodes."""
+    return Target.of(cell.plan).prefix, cell.plan.cluster == "sim"
+
+
+def _locate_scenarios(reproducers: Mapping[str, StoredReproducer], folder: Path) -> dict[str, StoredReproducer]:
+    return {
+        name: replace(each, scenario=each.scenario and str(folder / each.scenario))
+        for name, each in reproducers.items()
+    }
+
+
+def _restart(old: Bisection, cell: int, folder: Path, history: StoreHistory, *, has_seeds: bool) -> Subject | None:
+    """Keeps only the ends and the scenario of an unfinished bisection of an earlier version."""
+    if old.state != BisectionState.UNFINISHED:
+        return None
+    reproducers = {REPLAY: StoredReproducer(old.scenario)} if old.scenario else {}
+    if has_seeds and not old.limit:
+        reproducers[FRESH_SEEDS] = StoredReproducer()
+    try:
+        bisection = _add_range(replace(old, suspects=(), runs=0, other_failures=()), history, old.good, old.bad)
+    except (UsageError, ClusterError):
+        return None
+    return Subject(bisection, cell, _locate_scenarios(reproducers, folder))
 
 
 def _add_range(bisection: Bisection, history: StoreHistory, good: str, bad: str) -> Bisection:
     commits = history.list_range(good, bad)
     if len(commits) == 1:
         raise UsageError(f"no commit since {good} has changed the store")
-    return replace(bisection, good=commits[0].commit, bad=bad, commits=tuple(commits))
+    return replace(bisection, good=commits[0].commit, bad=bad, commits=tuple(commits), version=BISECTION_VERSION)
 
 
 def _make_impossible(bisection: Bisection, error: Exception) -> Bisection:

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
-from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, Suspect, read_bisections
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
+from splitbrain.harness.campaigns.bisection.record import Bisection, read_bisections
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, CellComparison
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.records import name_combinations

@@ -130,7 +130,7 @@ def test_shrunk_and_kept_scenario_of_an_earlier_release_recognizes_its_crash(tmp
     expected, crash = find_expected_failure(scenario), list_crashes(name)[0]
     assert has_headline(expected, [crash])
     assert match_run(expected, [judge_crash("FATAL giving up\n", 1)]) is Match.DIFFERENT
-    assert BisectedFailure(expected).count_runs([make_result_with_findings(Plan(), crash)]) == (1, 0)
+    assert BisectedFailure(expected).find_time_ns(make_result_with_findings(Plan(), crash))
 
 
 def test_offset_tells_crashes_apart_only_within_one_build(tmp_path):
@@ -146,7 +146,7 @@ def test_offset_tells_crashes_apart_only_within_one_build(tmp_path):
     assert "covered 2 different crashes" in (tmp_path / "results/nightly/summary.md").read_text()
     a, b = ([make_result_with_findings(Plan(), each)] for each in (first, rebuilt))
     assert Excess(BuildFailures(b), BuildFailures(a)).failures == []
-    assert BisectedFailure(identify(first)).count_runs(b) == (1, 0)
+    assert BisectedFailure(identify(first)).find_time_ns(*b)
 
 
 def test_mark_of_release_1_1_does_not_cover_what_only_starts_with_its_name_today(tmp_path):
@@ -177,7 +177,7 @@ def test_new_mark_and_scenario_do_not_cover_what_release_1_2_called_the_same(tmp
     assert run_night(tmp_path, other) == ["new"]
     expected = find_expected_failure(record_failure(generate_scenario(Plan()), None, [crash_in("flush", "main")]))
     assert not has_headline(expected, [other])
-    assert BisectedFailure(expected).count_runs([make_result_with_findings(Plan(), other)])[0] == 0
+    assert not BisectedFailure(expected).find_time_ns(make_result_with_findings(Plan(), other))
 
 
 @pytest.mark.parametrize(

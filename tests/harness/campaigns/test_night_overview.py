@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.bisection.record import Bisection, BisectionState, Suspect, write_bisections
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
+from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisections
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign

@@ -176,7 +176,7 @@ def test_its_last_run_outlives_the_limit_on_disk_space(tmp_path, monkeypatch, fi
 
 @pytest.mark.parametrize("finding, clean_runs", [(HUNG, 0), (IDLE, 1)])
 def test_its_run_does_not_clear_a_revision_in_a_bisection(finding, clean_runs):
-    assert BisectedFailure(identify(STALE)).count_runs([make_measured_run(finding).record]) == (0, clean_runs)
+    assert BisectedFailure(identify(STALE)).is_checked_by(make_measured_run(finding).record) == clean_runs
 
 
 def test_later_runs_expect_only_violations():

@@ -1,9 +1,13 @@
 """Tests the `bisect` command, also on a real store in a repository of its own."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
+from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_bisection import create_repository, run_git
 
 SERVER = """
@@ -90,3 +94,119 @@ def test_commit_of_a_real_store_is_found(splitbrain, tmp_path, monkeypatch, is_s
     assert result.returncode == 0, result.stderr
     assert [suspect["commit"] for suspect in json.loads(result.stdout)["suspects"]] == [commits[3]]
     assert not run_git(tmp_path / "store", "status", "--porcelain", "--ignored")
+
+
+FILE_SERVER = """
+import json, os, sys, threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+file, draft = Path(sys.argv[2], "state.json"), Path(sys.argv[2], "state.new")
+data = json.loads(file.read_text()) if file.exists() else {}
+
+def check_size():
+    assert True, "the table has too many keys"
+
+class Handler(BaseHTTPRequestHandler):
+    def reply(self, value):
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(value).encode())
+
+    def do_GET(self):
+        self.reply(data.get(self.path, {}))
+
+    def do_PUT(self):
+        data[self.path] = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        threading.Thread(target=check_size).start()
+        draft.write_text(json.dumps(data))
+        os.rename(draft, file)
+        self.reply(None)
+
+host, port = sys.argv[1].split(":")
+HTTPServer((host, int(port)), Handler).serve_forever()
+"""
+# Like a Makefile that builds a bundled library only once.
+STICKY_ADAPTER = ADAPTER.replace(
+    """[sys.executable, "-c", "compile(open('store.py').read(), '', 'exec')"]""",
+    """["sh", "-c", "test -e built.py || { cp store.py built.py && echo '*' > .gitignore; }"]""",
+).replace('"store.py", node.address', '"built.py", node.address, node.data')
+LOAD = ("--nodes", "1", "--concurrency", "2", "--time", "10", "--rate", "30", "--skip-adapter-check")
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    """The options of `run` for the store in `tmp_path`."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    (tmp_path / "adapter.py").write_text(STICKY_ADAPTER)
+    return ("--system", str(tmp_path / "adapter.py"), *LOAD, "--skip-experiments", "--out", str(tmp_path / "results"))
+
+
+def bisect_latest_violation(splitbrain, tmp_path, error):
+    options = ("--run", "latest-violation", "--jobs", "3", "--error", error, "--out", str(tmp_path / "results"))
+    result = splitbrain(*RANGE, *options, "--json")
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout)
+
+
+@pytest.mark.slow
+def test_commit_that_renames_the_failing_function_of_a_real_store_is_not_blamed(splitbrain, tmp_path, store):
+    bad = FILE_SERVER.replace("assert True", "assert False")
+    renamed = bad.replace("check_size", "verify_size")
+    commits = create_repository(tmp_path / "store", [FILE_SERVER, f"{FILE_SERVER}#", bad, renamed, f"{renamed}#"])
+    assert splitbrain("run", *store, "--faults", "none", "--stop-at-violation").returncode == 1
+    result = bisect_latest_violation(splitbrain, tmp_path, "0.2")
+    seen = result["answer"]["confirmation"]
+    assert (seen["commit"], seen["parent"], seen["parent_failures"]) == (commits[2], commits[1], 0)
+    counts = f"it fails in {seen['failures']} of {format_count(seen['runs'], 'run')}"
+    assert result["sentence"].startswith(f"{commits[2][:12]} (Change 2) introduced the failure: {counts}, its parent")
+    assert result["sentence"].endswith("check_size")
+    assert result["command"].endswith(f"show {commits[2][:12]}")
+
+
+@pytest.mark.thorough
+@pytest.mark.slow
+def test_commit_that_renames_the_file_of_a_crash_point_is_not_blamed(splitbrain, tmp_path, store):
+    after_restart = FILE_SERVER.replace("def check_size", "is_restarted = file.exists()\n\ndef check_size")
+    bad = after_restart.replace("data.get(self.path, {})", '{"value": -1} if is_restarted else data.get(self.path, {})')
+    renamed = bad.replace("state.", "values.")
+    commits = create_repository(tmp_path / "store", [FILE_SERVER, bad, f"{bad}#", renamed, f"{renamed}#"])
+    parameters = {"order": ["n1"], "phase": "serving", "method": "kill after", "point": "rename values.json"}
+    fault = {"id": "crash-1", "family": "crash", "kind": "kill", "targets": ["n1"], "parameters": parameters}
+    (tmp_path / "faults.json").write_text(json.dumps([fault | {"at": 3 * SECOND, "until": 4 * SECOND}]))
+    assert splitbrain("run", *store, "--schedule", str(tmp_path / "faults.json")).returncode == 1
+    result = bisect_latest_violation(splitbrain, tmp_path, "0.05")
+    assert [suspect["commit"] for suspect in result["suspects"]] == [commits[1]]
+    assert result["answer"]["confirmation"]["reproducer"] == "fresh seeds"
+
+
+NIGHT = """
+name = "nightly"
+time = "1h"
+[[matrix]]
+systems = ["adapter.py"]
+faults = ["pause"]
+seeds = "fresh 1"
+nodes = 1
+rate = 30
+time = 10
+skip_adapter_check = true
+"""
+
+
+@pytest.mark.thorough
+@pytest.mark.slow
+def test_sigterm_during_a_bisection_ends_a_real_night(splitbrain, tmp_path, store):
+    commits = create_repository(tmp_path / "store", [FILE_SERVER, FILE_SERVER.replace("assert True", "assert False")])
+    (tmp_path / "nightly.toml").write_text(NIGHT)
+    command = ("campaign", str(tmp_path / "nightly.toml"), *store[-2:])
+    run_git(tmp_path / "store", "checkout", "--quiet", commits[0])
+    splitbrain(*command)
+    run_git(tmp_path / "store", "checkout", "--quiet", commits[1])
+    (tmp_path / "store/built.py").unlink()
+    with subprocess.Popen([sys.executable, "-m", "splitbrain", *command], stderr=subprocess.PIPE, text=True) as night:
+        assert any(line.startswith("bisecting") for line in night.stderr)
+        night.terminate()
+        rest = night.stderr.read()
+    assert (night.returncode, "cause 1 of" in rest) == (1, False)
+    assert json.loads((tmp_path / "results/nightly/bisections.json").read_text())[0]["state"] == "unfinished"

@@ -6,7 +6,8 @@ import subprocess
 from collections.abc import Callable, Container
 from pathlib import Path
 
-from splitbrain.harness.campaigns.bisection.recipes import Recipe
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
+from splitbrain.harness.campaigns.bisection.reproducers import Reproducer
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -28,21 +29,38 @@ def make_timed_run(**figures: float) -> RunMetrics:
     return RunMetrics(make_run(), {metric.key: figures.get(metric.key, 1.0) for metric in METRICS})
 
 
-class ScriptedRecipe(Recipe):
-    def __init__(self, run_commit: Callable[[str], RunResult], broken: Container[str] = (), batch_size: int = 1):
-        super().__init__(Plan())
+def make_crash(error: str) -> RunResult:
+    """Takes a message and its site, such as "the log has a gap/in apply"."""
+    return make_result_with_findings(Plan(), Finding(Outcome.VIOLATION, Check.EXIT, error))
+
+
+def judge_run(target: BisectedFailure, run: RunResult) -> str:
+    return "failure" if target.find_time_ns(run) is not None else "pass" if target.is_checked_by(run) else "unjudged"
+
+
+class ScriptedReproducer(Reproducer):
+    def __init__(
+        self,
+        run_commit: Callable[[str], RunResult],
+        broken: Container[str] = (),
+        batch_size: int = 1,
+        name: str = "replay",
+        earlier_counts: tuple[int, int] = (0, 0),
+    ):
+        super().__init__(name, Plan(), earlier_counts)
         self.batch_size = batch_size
-        self.plans: list[Plan] = []  # of the batches so far
+        self.commits: list[str] = []  # of the batches so far
         self._run_commit = run_commit
         self._broken = broken
 
-    def build_commit(self, commit: str, _progress: ProgressReporter) -> None:
+    def build_commit(self, commit: str, _progress: ProgressReporter, **_: bool) -> bool:
         if commit in self._broken:
             raise UsageError("it does not build\nsyntax error")
+        return False
 
     def _run(self, plan: Plan, _first_number: int) -> list[RunResult]:
-        self.plans.append(plan)
-        return [self._run_commit(plan.build.removeprefix("git:")) for _ in range(self.batch_size)]
+        self.commits.append(plan.build.removeprefix("git:"))
+        return [self._run_commit(self.commits[-1]) for _ in range(self.batch_size)]
 
 
 class MessageLog(ProgressReporter):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import shutil
+import signal
 import time
 from functools import partial
 from pathlib import Path
@@ -15,13 +17,13 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.preparation.git_builds import Repository
 from splitbrain.harness.campaigns import campaign as campaign_module
-from splitbrain.harness.campaigns import job_dispatcher
+from splitbrain.harness.campaigns import job_dispatcher, jobs
 from splitbrain.harness.campaigns.bisection import night, night_search, slowdown_runner, subjects
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.failure_runner import run_batch_job
+from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch
 from splitbrain.harness.campaigns.bisection.record import (
     Bisection,
-    BisectionState,
-    Suspect,
     read_bisections,
     write_bisections,
 )
@@ -33,16 +35,20 @@ from splitbrain.harness.campaigns.known_failures import UsualRate
 from splitbrain.harness.campaigns.output import writer
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.stats import Estimate
 from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
 from tests.support.harness.inline_pool import InlinePool
 from tests.support.harness.scripted_bisection import (
     LOST,
-    ScriptedRecipe,
+    ScriptedReproducer,
     commit_all,
     create_repository,
     make_run,
@@ -60,6 +66,7 @@ class Project:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder, self.clone = folder, folder / "store"
         self.commits = create_repository(self.clone, [str(number) for number in range(16)])
+        self._monkeypatch = monkeypatch
         self.first_bad = 6
         self.replays_fail = True
         self.now = 0.0
@@ -75,20 +82,24 @@ class Project:
             monkeypatch.setattr(writer, page, lambda *_: "")
         monkeypatch.setattr(job_dispatcher, "write_campaign_outputs", lambda _: None)
         monkeypatch.setattr(subjects, "open_store_history", lambda *_: StoreHistory(Repository(self.clone, "store")))
-        monkeypatch.setattr(night_search, "make_replay_recipe", partial(self._make_recipe, "replay"))
-        monkeypatch.setattr(night_search, "FreshSeeds", partial(self._make_recipe, "fresh"))
-        monkeypatch.setattr(
-            night_search, "make_local_pool", lambda recipe, _: InlinePool(partial(run_batch_job, recipe))
-        )
+        monkeypatch.setattr(night_search, "make_replays", self._make_replays)
+        monkeypatch.setattr(night_search, "FreshSeeds", self._make_fresh_seeds)
+        monkeypatch.setattr(night_search, "make_local_pool", lambda each, _: InlinePool(partial(run_batch_job, each)))
 
-    def _make_recipe(self, kind, *_, **__):
-        return ScriptedRecipe(partial(self.run_commit, kind))
+    def _make_replays(self, name, *arguments, **_):
+        return ScriptedReproducer(partial(self.run_commit, name), name=name, earlier_counts=arguments[-1])
+
+    def _make_fresh_seeds(self, _plan, counts, **_):
+        return ScriptedReproducer(partial(self.run_commit, "fresh"), name="fresh seeds", earlier_counts=counts)
 
     def run_commit(self, kind, commit):
         self.now += RUN_SECONDS
         self.bisected.append(kind)
-        is_bad = self.commits.index(commit) >= self.first_bad and (self.replays_fail or kind == "fresh")
+        is_bad = self.has_bug(commit) and (self.replays_fail or kind != "replay")
         return make_run(LOST) if is_bad else make_run()
+
+    def has_bug(self, commit):
+        return StoreHistory(Repository(self.clone, "store")).is_ancestor(self.commits[self.first_bad], commit)
 
     def play(self, head, failures=0, *, time="2h", dirty=False, matrix=None, **fields) -> list[Bisection]:
         """The first runs of the night fail."""
@@ -103,6 +114,7 @@ class Project:
             return replace(record, wall_seconds=RUN_SECONDS, build_identity=identity)
 
         self.bisected.clear()
+        self._monkeypatch.setattr(jobs, "run_scenario_file", lambda _file, *arguments: run_on_head(*arguments))
         campaign = Campaign("nightly", (matrix or Matrix(seeds="1..6"),), time=time, **fields)
         self.report = run_fake_campaign(self.folder / "results", run_on_head, campaign, file_folder=self.folder)
         return read_bisections(self.report.folder)
@@ -128,9 +140,11 @@ def test_new_failure_is_bisected_once_from_the_last_good_build(project):
     bisections = project.play(12, 4)
     assert project.find_culprit(bisections) == 6
     assert (bisections[0].good, bisections[0].bad) == (project.commits[3], project.commits[12])
-    assert bisections[0].describe().startswith(f"since {project.commits[6][:12]} (Change 6), with a probability of 99")
+    seen = bisections[0].answer.confirmation
+    counts = f"it fails in {seen.runs} of {seen.runs} runs, its parent in 0 of {seen.parent_runs}"
+    assert bisections[0].describe() == f"since {project.commits[6][:12]} (Change 6): {counts}"
     assert shlex.split(bisections[0].command)[-2:] == ["show", project.commits[6][:12]]
-    assert set(project.bisected) == {"replay"}
+    assert project.bisected[0] == "replay"
     assert (project.report.outcome, project.report.results.run_count) == (Outcome.VIOLATION, 6)
     assert project.play(13, 4) == bisections
     assert not project.bisected
@@ -164,12 +178,12 @@ def test_rare_failure_keeps_its_answer_through_a_clean_night(project):
 
 
 def test_end_that_could_not_be_built_is_tried_again(project, monkeypatch):
-    def fail(*_):
+    def fail(*_, **__):
         raise UsageError("the network is down")
 
     project.play(0)
     with monkeypatch.context() as patch:
-        patch.setattr(ScriptedRecipe, "build_commit", fail)
+        patch.setattr(ScriptedReproducer, "build_commit", fail)
         assert "the network is down" in project.play(12, 4)[0].reason
     assert project.find_culprit(project.play(12, 4)) == 6
 
@@ -188,7 +202,7 @@ def test_build_that_hangs_does_not_hold_up_the_night(project, monkeypatch):
     project.play(0)
     monkeypatch.setattr(night, "OVERTIME_SECONDS", 0.1 - 3 * RUN_SECONDS)
     monkeypatch.setattr(campaign_module, "compute_total_budget_seconds", lambda _: 9 * RUN_SECONDS)
-    monkeypatch.setattr(ScriptedRecipe, "build_commit", lambda *_: time.sleep(100))
+    monkeypatch.setattr(ScriptedReproducer, "build_commit", lambda *_, **__: time.sleep(100))
     (bisection,) = project.play(12, 4)
     assert (bisection.state, bisection.runs, project.report.outcome) == (UNFINISHED, 0, Outcome.VIOLATION)
 
@@ -204,6 +218,24 @@ def test_failure_that_is_back_is_bisected_again_and_a_known_one_is_not(project):
     project.first_bad = 11
     bisections = project.play(12, 4)
     assert (bisections[0].status, project.find_culprit(bisections)) == (GroupStatus.BACK, 11)
+
+
+def test_known_bug_with_the_same_signature_does_not_make_a_new_one_older(project):
+    def run_commit(kind, commit):
+        """Fresh seeds have power cuts, under which all commits lose updates."""
+        faults = ("power",) if kind == "fresh" else ("partition",)
+        seen = Failure(LOST, ConditionSet(faults=faults))
+        observation = Observation("run", seen.conditions, (Sighting(seen),))
+        return (
+            replace(make_run(LOST), observation=observation)
+            if kind == "fresh" or project.has_bug(commit)
+            else make_run()
+        )
+
+    (project.folder / "known.toml").write_text(f'[[failure]]\nsignature = "{LOST}"\nfaults = ["power"]\n')
+    project.play(0)
+    project.run_commit = run_commit
+    assert project.find_culprit(project.play(12, 4)) == 6
 
 
 def test_failure_that_was_known_from_the_start_is_not_bisected(project):
@@ -234,7 +266,7 @@ def test_fresh_seeds_take_over_if_replays_do_not_fail(project):
     project.replays_fail = False
     project.play(0)
     assert project.find_culprit(project.play(12, 4)) == 6
-    assert project.bisected[-1] == "fresh"
+    assert project.bisected.count("replay") < 10
 
 
 def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project):
@@ -242,7 +274,7 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
     (first,) = project.play(12, 4, time="9m")
     assert (first.state, first.culprit, first.runs) == (UNFINISHED, None, 3)
     assert f"{project.commits[0][:12]}..{project.commits[12][:12]}" in first.describe()
-    assert first.suspects[0].label in first.describe()
+    assert f"{len(first.suspects)} commits are left: {first.suspects[0].label}, " in first.describe()
     assert Path(shlex.split(first.command)[-1]).is_file()
     results, kept = project.folder / "results", project.folder / "kept"
     for line in (Path(__file__).parents[4] / "campaigns/ci/github.yml").read_text().splitlines():
@@ -253,16 +285,145 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
     kept.rename(results)
     bisections = project.play(13)
     assert project.find_culprit(bisections) == 6
-    assert bisections[0].runs == 3 + project.bisected.count("replay")
+    assert bisections[0].runs == 3 + len(project.bisected)
     assert project.report.outcome == Outcome.PASS
     assert project.play(14) == []
+
+
+def test_unfinished_bisection_of_release_1_3_starts_again_without_its_evidence(project):
+    project.play(0)
+    (first,) = project.play(12, 4, time="9m")
+    misled = [{"commit": commit, "subject": "", "passes": 30} for commit in project.commits[:12]]
+    write_bisection_of_1_3(project, first, "unfinished", [*misled, {"commit": first.bad, "subject": "", "failures": 9}])
+    bisections = project.play(13)
+    assert (project.find_culprit(bisections), bisections[0].runs) == (6, len(project.bisected))
+
+
+def test_answer_of_release_1_3_stays_on_its_page_but_is_not_repeated(project):
+    project.play(0)
+    (first,) = project.play(12, 4)
+    write_bisection_of_1_3(project, first, "found", [{"commit": each, "subject": ""} for each in project.commits[:13]])
+    assert (
+        "(Innocent), with a probability of 99 % after 40 runs" in read_bisections(project.report.folder)[0].describe()
+    )
+    assert project.find_culprit(project.play(13, 4)) == 6
+
+
+def write_bisection_of_1_3(project, bisection, state, commits):
+    names = ("combination", "signature", "good", "bad", "status", "scenario", "rate")
+    suspects = [{"commit": project.commits[12], "subject": "Innocent", "probability": 0.99}]
+    record = {name: getattr(bisection, name) for name in names}
+    record |= {"state": state, "runs": 40, "commits": commits, "suspects": suspects}
+    (project.report.folder / "bisections.json").write_text(json.dumps([record]))
+
+
+def test_regression_that_was_kept_since_the_last_night_becomes_a_reproducer(project):
+    project.play(0)
+    (first,) = project.play(12, 1, time="8m")
+    shutil.copy(project.report.folder / first.scenario, project.folder / "kept.json")
+    (project.folder / "regressions.toml").write_text('name = "r"\n[[scenario]]\nfile = "kept.json"\ntimes = 3\n')
+    project.replays_fail = False
+    bisections = project.play(12, 3, regressions="regressions.toml")
+    assert project.find_culprit(bisections) == 6
+    assert bisections[0].answer.confirmation.reproducer.endswith("kept.json")
+
+
+def add_merge(project, *, is_pull):
+    """Adds commits 16 to 18, which start from commit 2, and their merge with commit 5 as 19. Commit 17 is bad."""
+    run_git(project.clone, "reset", "--quiet", "--hard", project.commits[2])
+    for number in range(3):
+        (project.clone / "topic.py").write_text(str(number))
+        project.commits.append(commit_all(project.clone, f"Topic {number}"))
+    own, other = (18, 5) if is_pull else (5, 18)
+    run_git(project.clone, "reset", "--quiet", "--hard", project.commits[own])
+    run_git(project.clone, "merge", "--quiet", "--no-edit", project.commits[other])
+    project.commits.append(run_git(project.clone, "rev-parse", "HEAD"))
+    project.first_bad = 17
+
+
+@pytest.mark.parametrize("is_pull", [True, False], ids=["pull", "merged branch"])
+@pytest.mark.parametrize("first_bad, parent", [(17, 16), (16, 2), (4, 3)])
+def test_commit_is_found_on_either_side_of_a_merge(project, is_pull, first_bad, parent):
+    add_merge(project, is_pull=is_pull)
+    project.first_bad = first_bad
+    project.play(3)
+    bisections = project.play(19, 4)
+    assert project.find_culprit(bisections) == first_bad
+    assert bisections[0].answer.confirmation.parent == project.commits[parent]
+    assert shlex.split(bisections[0].command)[-2:] == ["show", project.commits[first_bad][:12]]
+
+
+def test_merge_of_two_good_sides_is_guilty_itself(project):
+    add_merge(project, is_pull=False)
+    project.first_bad = 19
+    project.play(3)
+    (bisection,) = project.play(19, 4)
+    assert (project.find_culprit([bisection]), bisection.is_open) == (19, False)
+    assert "the merged commits are good by themselves" in bisection.describe()
+
+
+def test_merge_is_the_answer_until_a_later_night_has_searched_inside_it(project, monkeypatch):
+    add_merge(project, is_pull=False)
+    project.play(3)
+    with monkeypatch.context() as patch:
+        enter = FailureSearch._enter_merge
+
+        def enter_at_the_end_of_the_night(*arguments):
+            enter(*arguments)
+            project.now += 7200
+
+        patch.setattr(FailureSearch, "_enter_merge", enter_at_the_end_of_the_night)
+        (first,) = project.play(19, 4)
+    assert project.find_culprit([first]) == 19
+    assert "inside this merge, 3 commits are left" in first.describe()
+    assert shlex.split(first.command)[-3:] == ["diff", project.commits[5][:12], project.commits[19][:12]]
+    assert project.find_culprit(project.play(19)) == 17
+
+
+def test_branch_whose_base_does_not_build_cannot_take_the_blame_for_a_later_commit(project, monkeypatch):
+    def build_commit(_self, commit, *_, **__):
+        if commit == project.commits[2]:
+            raise UsageError("it does not build")
+        return False
+
+    add_merge(project, is_pull=True)
+    (project.clone / "later.py").write_text("")
+    project.commits.append(commit_all(project.clone, "Later"))
+    project.has_bug = lambda commit: project.commits.index(commit) in {16, 17, 18, 20}
+    monkeypatch.setattr(ScriptedReproducer, "build_commit", build_commit)
+    project.play(5)
+    assert project.find_culprit(project.play(20, 4)) == 20
+
+
+def test_author_is_not_blamed_for_a_bug_that_was_fixed_before_the_pull(project):
+    add_merge(project, is_pull=True)
+    project.has_bug = lambda commit: project.commits.index(commit) in {2, 16, 17, 18, 19}
+    project.play(5)
+    (bisection,) = project.play(19, 4)
+    assert [project.commits.index(each.commit) for each in bisection.suspects] == [19, 18, 17, 16]
+
+
+@pytest.mark.parametrize("stop_signal, has_experiments", [(signal.SIGTERM, False), (signal.SIGINT, True)])
+def test_sigterm_ends_the_night_and_ctrl_c_only_its_bisections(project, monkeypatch, stop_signal, has_experiments):
+    experiments = []
+    monkeypatch.setattr(signals, "_state", signals._InterruptState())
+    monkeypatch.setattr(campaign_module, "run_experiments_on_new_failures", lambda *_: experiments.append(1))
+    project.play(0, bisect=False)
+    experiments.clear()
+    project.run_commit = lambda *_: signals._handle_stop_signal(stop_signal, None)
+    (bisection,) = project.play(12, 4)
+    assert (bisection.state, project.report.outcome, bool(experiments)) == (
+        UNFINISHED,
+        Outcome.VIOLATION,
+        has_experiments,
+    )
 
 
 def test_bisection_gives_up_after_too_many_runs(project, monkeypatch):
     monkeypatch.setattr(night_search, "MAX_BATCHES", 3)
     project.play(0)
     (bisection,) = project.play(12, 4)
-    assert bisection.describe() == "not bisected: 3 runs did not decide it"
+    assert bisection.describe().startswith("not bisected: 3 runs did not decide it; 12 commits are left: ")
     project.play(12, 4)
     assert not project.bisected
 
@@ -389,6 +550,7 @@ def test_slowdown_is_bisected_once_from_its_baseline(project, monkeypatch):
     monkeypatch.setattr(campaign_module, "_run_comparisons", lambda report, _: report)
     monkeypatch.setattr(night, "summarize_comparisons", compare)
     monkeypatch.setattr(slowdown_runner, "run_pair", run_pair)
+    monkeypatch.setattr(slowdown_runner, "inspect_code_under_test", lambda *_, **__: None)
     matrix = Matrix(seeds="1..2", nodes=3, against="git:HEAD~14", limit="p50=10%,cpu=10%")
     (unfinished,) = project.play(12, matrix=matrix, time="4m")
     assert shlex.split(unfinished.command)[-4:] == ["--limit", "p50=10%", "--nodes", "3"]
@@ -406,7 +568,7 @@ def test_several_suspects_are_no_culprit():
     suspects = (Suspect("a" * 40, "One", 0.5), Suspect("b" * 40, "Two", 0.5))
     bisection = Bisection(FOUND, "", LOST, suspects=suspects)
     assert bisection.culprit is None
-    assert "no run can rule out: bbbb" in bisection.describe()
+    assert bisection.describe().startswith("since one of 2 commits")
 
 
 @pytest.mark.parametrize("content", [b'[{"state": 1', b'[{"state": "older", "combination": "\xff"}]'])

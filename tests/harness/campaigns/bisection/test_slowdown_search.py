@@ -1,12 +1,14 @@
 """Tests the search for the first commit that exceeds a limit, with scripted pairs of runs."""
 
 import math
+import re
 from random import Random
 
 import pytest
 
 from splitbrain.harness.campaigns.bisection import slowdown_runner
-from splitbrain.harness.campaigns.bisection.record import BisectionState, CommitEvidence
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.result import summarize_search
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.config.plan import Plan
@@ -17,11 +19,15 @@ from tests.support.sampling import scaled_count, seeds
 
 @pytest.fixture
 def bisect(monkeypatch):
-    def bisect(figures_of, limits=None, broken=(), plans=None):
+    def bisect(figures_of, limits=None, broken=(), plans=None, builds=None, error=0.01, branch=()):
         def validate(spec, _progress):
             if spec.b.removeprefix("git:") in broken:
                 raise UsageError("it does not build")
             return spec.plan
+
+        def inspect(_system, build, *_, clean):
+            if builds is not None:
+                builds.append((build, clean))
 
         def run_pair(plan, spec, *_):
             assert spec.a == "git:0"
@@ -31,10 +37,11 @@ def bisect(monkeypatch):
 
         monkeypatch.setattr(slowdown_runner, "validate_builds_and_make_run_plan", validate)
         monkeypatch.setattr(slowdown_runner, "run_pair", run_pair)
-        commits = [CommitEvidence(str(index), f"Change {index}") for index in range(31)]
-        search, log = SlowdownSearch(commits, limits or {"p50": 0.1}, 0.01), MessageLog()
+        monkeypatch.setattr(slowdown_runner, "inspect_code_under_test", inspect)
+        commits = [CommitEvidence(str(index), f"Change {index}", is_on_branch=index in branch) for index in range(31)]
+        search, log = SlowdownSearch(commits, limits or {"p50": 0.1}, error), MessageLog()
         slowdown_runner.SlowdownRunner(search, Plan(seconds=0), log).run_search()
-        assert all("; suspect: " in line for line in log.lines)
+        assert branch or all(re.search("; suspect: |commits left|none of these", line) for line in log.lines)
         return search
 
     return bisect
@@ -45,9 +52,9 @@ def slow_from(first, factor=1.4, figure="p50"):
 
 
 def list_suspects(search):
-    state, suspects, _ = search.conclude()
-    assert state == BisectionState.FOUND
-    return [int(suspect.commit) for suspect in suspects]
+    conclusion = search.conclude()
+    assert conclusion.state == BisectionState.FOUND
+    return [int(suspect.commit) for suspect in conclusion.suspects]
 
 
 @pytest.mark.parametrize("first", [1, 12, 30])
@@ -119,3 +126,14 @@ def test_runs_have_faults_only_for_a_figure_that_needs_them(bisect, figure, has_
     plans = []
     bisect(slow_from(12, figure=figure), {figure: 0.1}, plans=plans)
     assert {bool(plan.faults) for plan in plans} == {has_faults}
+
+
+def test_every_pair_asks_for_clean_builds_since_the_cache_may_have_dropped_them(bisect):
+    builds, plans = [], []
+    bisect(slow_from(12), plans=plans, builds=builds)
+    assert (len(builds), builds.count(("git:0", True))) == (2 * len(plans), len(plans))
+
+
+@pytest.mark.parametrize("error", [0.01, 0.2, 0.4])
+def test_branch_with_a_slow_base_is_left_to_its_merge(bisect, error):
+    assert list_suspects(bisect(slow_from(1), error=error, branch=range(1, 4))) == [4, 3, 2]

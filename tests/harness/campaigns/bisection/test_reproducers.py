@@ -4,7 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
-from splitbrain.harness.campaigns.bisection.recipes import RealReplays, cut_scenario, delete_runs_without_failure
+from splitbrain.harness.campaigns.bisection.reproducers import (
+    FreshSeeds,
+    RealReplays,
+    cut_scenario,
+    delete_runs_without_failure,
+)
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.diagnosis.failure import Failure
@@ -21,11 +27,11 @@ def fail_at(seconds):
     return replace(run, findings=[replace(run.findings[0], at_ns=seconds and seconds * SECOND)])
 
 
-def plan_after(*runs, scenario=SCENARIO):
-    recipe = RealReplays(scenario, keeps_passes=True)
+def plan_after(*runs, scenario=SCENARIO, is_cut=True):
+    reproducer = RealReplays("replay", scenario, keeps_passes=True)
     for run in runs:
-        recipe.learn([run], TARGET)
-    return recipe.make_plan("abc")
+        reproducer.learn(TARGET.find_time_ns(run), is_complete=TARGET.is_checked_by(run))
+    return reproducer.make_plan("abc", is_cut=is_cut)
 
 
 def test_runs_stop_at_a_violation_until_another_failure_has_stopped_one():
@@ -35,10 +41,28 @@ def test_runs_stop_at_a_violation_until_another_failure_has_stopped_one():
 
 
 @pytest.mark.parametrize(
-    "times, seconds", [((4, 8, 6), 12), ((4, 8), 30), ((4, 8, 25), 30), ((4, 8, None), 30), ((4, 4, 4, 6), 10)]
+    "times, seconds",
+    [((4, 8, 6), 12), ((4,), 14), ((4, 8), 18), ((9,), 30), ((4, 8, 25), 30), ((4, 8, None), 30), ((4, 4, 4, 6), 10)],
 )
-def test_replays_are_cut_once_several_have_all_failed_early(times, seconds):
+def test_replays_are_cut_closer_the_more_have_all_failed_early(times, seconds):
     assert plan_after(*map(fail_at, times)).seconds == seconds
+
+
+def test_replay_that_must_not_be_cut_is_whole():
+    assert plan_after(*map(fail_at, (4, 4, 4)), is_cut=False).seconds == 30
+
+
+def test_cut_scenario_requires_only_the_faults_that_it_has():
+    assert (cut_scenario(SCENARIO, 2).plan.faults, cut_scenario(SCENARIO, 29).plan.faults) == (
+        (),
+        ("partition", "kill"),
+    )
+
+
+def test_fresh_seeds_choose_their_own_crash_points():
+    crash = Fault("crash-1", "crash", "kill", ("n1",), {"phase": "serving", "point": "unlink a", "method": "x"}, 1, 2)
+    (fault,) = FreshSeeds(Plan(scheduled_faults=(crash,))).plan.scheduled_faults
+    assert fault.parameters == {"phase": "serving"}
 
 
 def test_scenario_without_recorded_operations_is_not_cut():
@@ -53,8 +77,8 @@ def test_cut_keeps_the_earlier_faults_as_they_were():
 
 
 def test_adapter_is_not_checked_again():
-    recipe = RealReplays(SCENARIO, keeps_passes=True)
-    assert recipe.make_plan("abc").skip_adapter_check
+    reproducer = RealReplays("replay", SCENARIO, keeps_passes=True)
+    assert reproducer.make_plan("abc").skip_adapter_check
     assert "request" not in ADAPTER_CHECK_SKIPPED_WARNING  # These runs show it, although the user has made none.
 
 

@@ -1,0 +1,126 @@
+"""Tests that a commit is named only once new runs of it and of its parent bear that out."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence
+from splitbrain.harness.campaigns.bisection.reproducers import RealReplays
+from splitbrain.harness.campaigns.bisection.result import summarize_search
+from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.util.stats import fisher_exact_p_value
+from splitbrain.harness.util.units import SECOND
+from tests.support.harness.scripted_bisection import LOST, ScriptedReproducer, make_run
+from tests.support.harness.scripted_search import (
+    bisect,
+    fail_at_random,
+    fail_from,
+    finish,
+    list_suspects,
+    make_search,
+    record,
+    script,
+)
+
+UNSTARTED = make_result_for_unstarted_run(Plan(), "it does not start")
+
+
+@pytest.mark.parametrize("error", [0.1, 0.01, 0.001])
+@pytest.mark.parametrize("parallel", [1, 4])
+def test_answer_states_new_runs_that_chance_does_not_explain(error, parallel):
+    search = bisect(fail_at_random(Random(1), lambda index: 0.6 * (index >= 12)), parallel=parallel, error=error)
+    seen = search.conclude().answer.confirmation
+    assert (seen.commit, seen.parent, seen.parent_failures) == ("12", "11", 0)
+    assert fisher_exact_p_value((0, seen.failures), (seen.parent_runs, seen.runs)) <= error
+    assert seen.failures < search.commits[12].failures, "the run that led to the suspect is not among them"
+    counts = f"it fails in {seen.failures} of {seen.runs} runs, its parent in 0 of {seen.parent_runs}"
+    assert summarize_search(search).message == f"12 (Change 12) introduced the failure: {counts}"
+
+
+def test_search_goes_on_if_the_parent_fails_after_all():
+    search = make_search(script(fail_from(12)))
+    record(search, 0, make_run())
+    for index in (30, 20):
+        record(search, index, *[make_run(LOST)] * 5)
+    record(search, 19, *[make_run()] * 30)
+    assert (search.compute_probabilities()[20] > 0.99, search.is_finished) == (True, False)
+    assert list_suspects(finish(search)) == [12]
+
+
+def test_replay_that_fails_only_since_a_harmless_commit_is_overruled_by_fresh_seeds():
+    fresh = script(fail_from(12), name="fresh seeds", earlier_counts=(4, 5))
+    assert list_suspects(finish(make_search(script(fail_from(20)), fresh))) == [12]
+
+
+def test_commit_that_makes_an_old_failure_frequent_is_called_so():
+    search = make_search(script(fail_at_random(Random(1), lambda index: 0.9 if index >= 12 else 0.05)))
+    record(search, 30, *[make_run(LOST)] * 10)
+    record(search, 0, *[make_run()] * 15, make_run(LOST))
+    assert summarize_search(finish(search)).message.startswith(
+        "12 (Change 12) made the failure more frequent: it fails"
+    )
+
+
+def test_merge_only_made_the_failure_more_frequent_if_the_good_end_fails_during_the_search_inside_it():
+    search = bisect(fail_from(30))
+    search._enter_merge(search.conclude(), [search.commits[0], CommitEvidence("20", ""), search.commits[30]])
+    record(search, 0, make_run(LOST))
+    assert "30 (Change 30) made the failure more frequent" in summarize_search(search).message
+
+
+def test_failure_of_the_good_end_without_a_rise_is_older():
+    search = make_search()
+    record(search, 30, *[make_run(LOST)] * 10)
+    record(search, 0, make_run(), make_run(LOST))
+    assert search.conclude().state == BisectionState.OLDER
+
+
+def test_commit_that_only_makes_the_failure_come_earlier_is_not_blamed():
+    class TimedReplays(RealReplays):
+        def build_commit(self, *_, **__):
+            return False
+
+        def _run(self, plan, _first_number):
+            index, run = int(plan.build.removeprefix("git:")), make_run(LOST)
+            seconds = 2 if index >= 20 else 25 if index >= 12 else 99
+            failed = replace(run, findings=[replace(run.findings[0], at_ns=seconds * SECOND)])
+            return [failed if seconds < plan.seconds else make_run()]
+
+    replays = TimedReplays("replay", replace(generate_scenario(Plan(seconds=30)), operations=()), keeps_passes=True)
+    for _ in range(3):
+        replays.learn(2 * SECOND, is_complete=True)
+    assert list_suspects(finish(make_search(replays))) == [12]
+
+
+class ReusedBuilds(ScriptedReproducer):
+    """Clean builds are bad from commit 12 on, and reused ones from `stale_from` on."""
+
+    def __init__(self, stale_from):
+        super().__init__(lambda commit: fail_from(12 if commit in self.clean else stale_from)(int(commit)))
+        self.clean = set()
+
+    def build_commit(self, commit, _progress, *, clean):
+        self.clean |= {commit} if clean else set()
+        return commit not in self.clean
+
+
+@pytest.mark.parametrize("parallel", [1, 3])
+@pytest.mark.parametrize("stale_from", [0, 5, 20, 99], ids=["all bad", "too early", "too late", "all good"])
+def test_reused_builds_with_another_revisions_program_do_not_mislead(stale_from, parallel):
+    assert list_suspects(finish(make_search(ReusedBuilds(stale_from)), parallel)) == [12]
+
+
+def test_clean_build_without_a_verdict_refutes_a_reused_one():
+    builds = ReusedBuilds(5)
+    run_commit = builds._run_commit
+    builds._run_commit = lambda commit: UNSTARTED if commit == "5" and commit in builds.clean else run_commit(commit)
+    assert list_suspects(finish(make_search(builds))) == [12]
+
+
+def test_sound_reuse_costs_two_clean_builds():
+    builds = ReusedBuilds(12)
+    assert (list_suspects(finish(make_search(builds))), builds.clean) == ([12], {"11", "12"})
