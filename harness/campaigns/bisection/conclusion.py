@@ -55,6 +55,7 @@ class Answer(msgspec.Struct, frozen=True):
     is_rise: bool = False  # Earlier commits have the failure too, but less often.
     former_signatures: tuple[str, ...] = ()  # under which it was followed before a commit renamed it
     other_forms: tuple[str, ...] = ()  # further signatures that counted as the failure
+    has_own_signature: bool = True  # If not, the suspect has failed only in those forms.
     renamed_from: str = ""  # another failure that ends at the suspect, which may then be innocent
 
 
@@ -87,8 +88,8 @@ class Conclusion(msgspec.Struct, frozen=True):
             parts = [f"{template.format(first.label)}, {chance}"]
         if answer.renamed_from:
             parts.append(f"earlier commits have {answer.renamed_from} instead")
-        if answer.other_forms:
-            parts.append(f"{join_with_and(answer.other_forms)} counted too")
+        if not answer.has_own_signature:
+            parts.append(f"there it has shown only as {join_with_and(answer.other_forms)}")
         return "; ".join(filter(None, [*parts, self.describe_former_names(), self.reason]))
 
     def describe_former_names(self) -> str:

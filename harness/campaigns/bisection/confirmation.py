@@ -6,6 +6,9 @@ into the suspect's runs (Fisher's exact test). For an error of 1 %, 3 failures i
 
 A scenario may fail only since a harmless commit has changed the timing. So the parent also gets a few runs of another
 reproducer, the *second opinion*, if the campaign has seen that one fail often.
+
+A suspect that fails only in other forms may have another bug. If the bad end often shows the failure's own signature,
+both get more runs, until the suspect shows it too or the two clearly differ.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ FAILURES_IN_WHOLE_RUNS = 2
 MAX_MISS_OF_SECOND_OPINION = 0.1
 MAX_BATCHES_OF_SECOND_OPINION = 12
 MAX_CHANCE_OF_CONTRADICTION = 0.05
+MIN_FAILURES_OF_END, MIN_SHARE_OF_OWN_SIGNATURE = 5, 1 / 4
+MAX_CHANCE_OF_MISSING_SIGNATURE = 0.01
 
 
 def add_runs(confirmation: Confirmation, commit: str, tally: Tally, *, is_cut: bool) -> None:
@@ -62,6 +67,22 @@ def find_second_opinion(
     runs = math.ceil(math.log(MAX_MISS_OF_SECOND_OPINION) / math.log1p(-rate))
     missing = runs - evidence.get_tallies(best.name)[parent].judged
     return (best, missing) if missing > 0 and runs <= MAX_BATCHES_OF_SECOND_OPINION * best.batch_size else None
+
+
+def choose_check_of_forms(evidence: FailureEvidence, suspect: int, bad_end: int) -> int | None:
+    """Returns the commit whose runs can tell whether the suspect's other forms are this failure, or None."""
+    own, failed = evidence.count_own_signature(suspect)
+    end_own, end_failed = evidence.count_own_signature(bad_end)
+    is_rare = end_failed >= MIN_FAILURES_OF_END and end_own < MIN_SHARE_OF_OWN_SIGNATURE * end_failed
+    if own or is_rare or suspect == bad_end:
+        return None
+    return suspect if failed < end_failed else bad_end
+
+
+def are_forms_another_bug(evidence: FailureEvidence, suspect: int, bad_end: int) -> bool:
+    own, failed = evidence.count_own_signature(suspect)
+    end_own, end_failed = evidence.count_own_signature(bad_end)
+    return not own and fisher_exact_p_value((0, end_own), (failed, end_failed)) <= MAX_CHANCE_OF_MISSING_SIGNATURE
 
 
 def has_reuse_misled(index: int, commit: CommitEvidence, evidence: FailureEvidence) -> bool:

@@ -32,7 +32,6 @@ from splitbrain.harness.campaigns.bisection.bisected_failure import is_same_sign
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence, Trial
 from splitbrain.harness.campaigns.bisection.renames import are_similar, is_crash
 from splitbrain.harness.campaigns.bisection.search import MAX_UNSTARTED_RUNS
-from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 
 # Like `MAX_UNSTARTED_RUNS`, for runs that another failure has ended. That one may be intermittent too.
 MAX_HIDDEN_RUNS = 5
@@ -120,20 +119,15 @@ class FailureEvidence:
     def is_at_good_end(self, signature: str) -> bool:
         return 0 in self._sightings.get(signature, ())
 
-    def lacks_own_signature(self, index: int) -> bool:
-        """Returns whether the commit has failed only in other forms, which might be another bug.
-
-        An undecided failure that has never come back as such is known only by its forms.
-        """
-        if not self.other_forms:
-            return False
-        seen = {
-            each
-            for name, indexes in self._sightings.items()
-            if name not in self.other_forms and self.is_followed(name)
-            for each in indexes
-        }
-        return index not in seen and bool(seen or not get_anomaly_type(self._signatures[0]).is_undecided)
+    def count_own_signature(self, index: int) -> tuple[int, int]:
+        """Returns how many failed runs of the commit had more than another form, and how many have failed."""
+        failed = [trial for trial in self._commits[index].trials if self.has_failure(trial)]
+        own = (
+            trial
+            for trial in failed
+            if any(self.is_followed(name) and name not in self.other_forms for name in trial.signatures)
+        )
+        return sum(trial.count for trial in own), sum(trial.count for trial in failed)
 
     def list_missing_faults(self, index: int, trial: Trial) -> list[str]:
         had = self._effects[trial.reproducer][index]

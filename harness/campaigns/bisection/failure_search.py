@@ -51,7 +51,6 @@ from splitbrain.harness.util.text import format_count
 
 # The probabilities of a suspect at which its confirmation begins and is given up. Clean builds can take long.
 CONFIRMATION_START, CONFIRMATION_START_AFTER_REUSE, CONFIRMATION_STOP = 0.6, 0.9, 0.3
-MAX_FAILURES_IN_OTHER_FORMS = 15  # of a commit that never shows the failure's own signature
 
 
 class FailureSearchSpec(NamedTuple):
@@ -162,16 +161,14 @@ class FailureSearch(Search):
         if conclusion.state != BisectionState.FOUND:
             return replace(conclusion, answer=answer)
         confirmation, group = self.state.confirmation, self._find_likeliest_group(self._estimate.probabilities)
-        is_confirmed = confirmation and confirming.does_hold(confirmation, self._error)
-        if (
-            not (confirmation and is_confirmed)
-            or self._find_second_opinion()
-            or evidence.lacks_own_signature(group[-1])
-        ):
+        if not confirmation or not confirming.does_hold(confirmation, self._error):
+            return self._conclude_from_probabilities(may_finish=False)
+        if self._find_second_opinion() or confirming.choose_check_of_forms(evidence, group[-1], self.bad_end):
             return self._conclude_from_probabilities(may_finish=False)
         answer = replace(
             answer,
             confirmation=replace(confirmation),
+            has_own_signature=bool(evidence.count_own_signature(group[-1])[0]),
             is_rise=any(commit.failures for commit in self.commits[: group.start]),
             renamed_from=evidence.find_possible_former_name(group, confirmation.failures / confirmation.runs),
         )
@@ -267,7 +264,8 @@ class FailureSearch(Search):
         if (opinion := self._find_second_opinion()) and count_pending(parent, opinion[0]) < opinion[1]:
             return parent, opinion[0]
         if confirming.does_hold(confirmation, self._error):
-            return (suspect, reproducer) if self._evidence.lacks_own_signature(suspect) else None
+            index = confirming.choose_check_of_forms(self._evidence, suspect, self.bad_end)
+            return (index, self._rank(self._list_proven(self._list_usable(index)))[0]) if index else None
         if not self._evidence.is_proven(best.name):
             return self.bad_end, best
         counts = (count_pending(index, reproducer) for index in (suspect, parent))
@@ -296,7 +294,8 @@ class FailureSearch(Search):
             self.state.follows_rise = True
             self._weigh_evidence()
             remarks.append("the failure is older, but was much rarer: searching for the commit that made it frequent")
-        if self._are_forms_another_bug():
+        first_failed = next((index for index, commit in enumerate(self.commits) if commit.failures), self.bad_end)
+        if self._evidence.other_forms and confirming.are_forms_another_bug(self._evidence, first_failed, self.bad_end):
             self.state.ignores_other_forms, self.state.confirmation = True, None
             self._weigh_evidence()
             remarks.append("the related failures seem to be another bug, and no longer count")
@@ -357,10 +356,6 @@ class FailureSearch(Search):
             best = self._rank(self._list_proven(usable))[0].name
             if not (earlier and earlier.reproducer == best):
                 self.state.confirmation = Confirmation(*pair, best)
-
-    def _are_forms_another_bug(self) -> bool:
-        first = next((index for index, commit in enumerate(self.commits) if commit.failures), 0)
-        return self.commits[first].failures >= MAX_FAILURES_IN_OTHER_FORMS and self._evidence.lacks_own_signature(first)
 
     def _is_reuse_in_doubt(self) -> bool:
         has_no_suspect = self._conclude_range().state in {BisectionState.OLDER, BisectionState.IMPOSSIBLE}

@@ -55,8 +55,13 @@ def summarize_search(search: Search, *, signature: str = "", limit: str = "") ->
         )
         for each, probability in zip(search.commits[1:], search.compute_probabilities().tolist()[1:], strict=True)
     }
-    # Inside a merge, the answer may still be that merge, with the probability that it had before.
-    suspects = [replace(tested[each.commit], probability=each.probability) for each in conclusion.suspects]
+    # Inside a merge, the answer may still be the earlier one, whose skipped commits are not in the range any more.
+    suspects = [
+        replace(
+            tested.get(each.commit) or TestedCommit(each.commit, each.subject, 0, 0, 0), probability=each.probability
+        )
+        for each in conclusion.suspects
+    ]
     if conclusion.state == BisectionState.UNFINISHED:
         message = f"interrupted: {describe_suspects(conclusion.suspects) if suspects else 'no commit is suspect'}"
     else:

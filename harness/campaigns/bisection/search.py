@@ -88,20 +88,25 @@ class Search(ABC):
             return inside
         if inside.culprit:
             reason = "the merged commits are good by themselves"
-            return replace(merge, reason=reason, answer=replace(merge.answer, last_good=""))
+            last_good = "" if merge.culprit else merge.answer.last_good
+            return replace(merge, reason=reason, answer=replace(merge.answer, last_good=last_good))
         if inside.state == BisectionState.UNFINISHED and suspects:
-            return replace(merge, reason=f"inside this merge, {describe_suspects(suspects)}")
-        return replace(merge, reason="no run can tell which commit inside this merge is to blame")
+            return replace(merge, reason=f"inside the merge, {describe_suspects(suspects)}")
+        return replace(merge, reason="no run can tell which commit inside the merge is to blame")
 
     def run_into_merges(self, run: Callable[[], None], history: StoreHistory, progress: ProgressReporter) -> None:
         """`run` returns when the search of the present commits, or the time, has ended."""
         run()
-        while (conclusion := self._conclude_range()).culprit:
-            merge = conclusion.suspects[0]
+        while (
+            conclusion := self._conclude_range()
+        ).state == BisectionState.FOUND and not conclusion.answer.renamed_from:
+            merge = conclusion.suspects[0]  # Of a group, that is the one which has been tested.
             is_entered = self.state.merge is not None and merge.commit == self.commits[-1].commit
             if is_entered or not (inside := history.list_merged(self.commits[0].commit, merge.commit)):
                 return
-            progress.print_message(f"{merge.label} is the first bad commit, and a merge: going on inside it")
+            progress.print_message(
+                f"{merge.label} is a merge, and the first commit that was seen to be bad: going on inside it"
+            )
             known = {each.commit: each for each in self.commits}
             commits = [replace(known.get(each.commit, each), is_on_branch=each.is_on_branch) for each in inside]
             self._enter_merge(conclusion, commits)

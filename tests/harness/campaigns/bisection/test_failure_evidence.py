@@ -138,6 +138,12 @@ def test_other_form_that_is_another_bug_does_not_get_the_blame(followed, other):
     assert 20 in list_suspects(search)
 
 
+def test_answer_says_so_if_the_commit_has_shown_only_the_usual_form_of_a_rare_signature():
+    search = bisect(lambda index: make_run("stale-or-lost") if index >= 12 else make_run())
+    assert summarize_search(search).message.endswith("there it has shown only as stale-or-lost")
+    assert list_suspects(search) == [12]
+
+
 class VariedFaults(ScriptedReproducer):
     """Each of four faults is in 70 % of the runs, and the failure needs only the first."""
 

@@ -69,6 +69,7 @@ class Project:
         self._monkeypatch = monkeypatch
         self.first_bad = 6
         self.replays_fail = True
+        self.broken: set[str] = set()  # the commits that do not build
         self.now = 0.0
         self.bisected: list[str] = []  # the kind of each run
         clock = SimpleNamespace(monotonic=lambda: self.now)
@@ -87,10 +88,12 @@ class Project:
         monkeypatch.setattr(night_search, "make_local_pool", lambda each, _: InlinePool(partial(run_batch_job, each)))
 
     def _make_replays(self, name, *arguments, **_):
-        return ScriptedReproducer(partial(self.run_commit, name), name=name, earlier_counts=arguments[-1])
+        return ScriptedReproducer(partial(self.run_commit, name), self.broken, name=name, earlier_counts=arguments[-1])
 
     def _make_fresh_seeds(self, _plan, counts, **_):
-        return ScriptedReproducer(partial(self.run_commit, "fresh"), name="fresh seeds", earlier_counts=counts)
+        return ScriptedReproducer(
+            partial(self.run_commit, "fresh"), self.broken, name="fresh seeds", earlier_counts=counts
+        )
 
     def run_commit(self, kind, commit):
         self.now += RUN_SECONDS
@@ -353,6 +356,15 @@ def test_commit_is_found_on_either_side_of_a_merge(project, is_pull, first_bad, 
     assert shlex.split(bisections[0].command)[-2:] == ["show", project.commits[first_bad][:12]]
 
 
+@pytest.mark.parametrize("first_bad, suspects", [(17, [17]), (5, [19, 5])])
+def test_merge_is_entered_although_its_first_parent_does_not_build(project, first_bad, suspects):
+    add_merge(project, is_pull=False)
+    project.first_bad, project.broken = first_bad, {project.commits[5]}
+    project.play(3)
+    (bisection,) = project.play(19, 4)
+    assert [project.commits.index(each.commit) for each in bisection.suspects] == suspects
+
+
 def test_merge_of_two_good_sides_is_guilty_itself(project):
     add_merge(project, is_pull=False)
     project.first_bad = 19
@@ -375,22 +387,17 @@ def test_merge_is_the_answer_until_a_later_night_has_searched_inside_it(project,
         patch.setattr(FailureSearch, "_enter_merge", enter_at_the_end_of_the_night)
         (first,) = project.play(19, 4)
     assert project.find_culprit([first]) == 19
-    assert "inside this merge, 3 commits are left" in first.describe()
+    assert "inside the merge, 3 commits are left" in first.describe()
     assert shlex.split(first.command)[-3:] == ["diff", project.commits[5][:12], project.commits[19][:12]]
     assert project.find_culprit(project.play(19)) == 17
 
 
-def test_branch_whose_base_does_not_build_cannot_take_the_blame_for_a_later_commit(project, monkeypatch):
-    def build_commit(_self, commit, *_, **__):
-        if commit == project.commits[2]:
-            raise UsageError("it does not build")
-        return False
-
+def test_branch_whose_base_does_not_build_cannot_take_the_blame_for_a_later_commit(project):
     add_merge(project, is_pull=True)
     (project.clone / "later.py").write_text("")
     project.commits.append(commit_all(project.clone, "Later"))
     project.has_bug = lambda commit: project.commits.index(commit) in {16, 17, 18, 20}
-    monkeypatch.setattr(ScriptedReproducer, "build_commit", build_commit)
+    project.broken = {project.commits[2]}
     project.play(5)
     assert project.find_culprit(project.play(20, 4)) == 20
 
