@@ -9,9 +9,13 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
-from splitbrain.harness.campaigns.bisection.conclusion import MAX_LISTED_COMMITS, BisectionState, describe_suspects
+from splitbrain.harness.campaigns.bisection.conclusion import (
+    BisectionState,
+    Suspect,
+    describe_suspects,
+    list_omitted_commits,
+)
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
@@ -238,9 +242,8 @@ def _open_range(
 
 def _print_bisect_result(result: BisectResult) -> None:
     print_plain(result.message)
-    if len(result.suspects) > MAX_LISTED_COMMITS:
-        for suspect in result.suspects:
-            print_plain(f"  {suspect.commit[:SHORT_HASH_LENGTH]} {suspect.title}")
+    for label in list_omitted_commits([Suspect(each.commit, each.title, each.probability) for each in result.suspects]):
+        print_plain(f"also left: {label}")
     totals = f"{format_count(result.runs, 'run')} of {format_count(len(result.commits), 'commit')}"
     if skipped := sum(bool(commit.skip_reason) for commit in result.commits):
         totals += f", {skipped} of which could not be tested"

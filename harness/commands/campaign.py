@@ -217,7 +217,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
 
 
 def _describe_bisection(bisection: Bisection, groups: list[GroupSummary]) -> list[str]:
-    lines = [f"{bisection.name}: {bisection.describe()}", *(f"  {each}" for each in bisection.commits_left)]
+    lines = [f"{bisection.name}: {bisection.describe()}", *(f"also left: {each}" for each in bisection.omitted_commits)]
     if others := list_side_findings([bisection], groups):
         lines.append(f"some of its runs also had a violation: {', '.join(others)}")
     return [*lines, bisection.command] if bisection.command else lines

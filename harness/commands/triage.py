@@ -343,7 +343,7 @@ def _print_group(group: GroupSummary, folder: Path, bisection: Bisection | None)
     frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
     lines = [f"{frequency}, of {builds}; first seen {group.first_seen}"]
     if bisection:
-        lines.append(bisection.describe())
+        lines += [bisection.describe(), *(f"also left: {each}" for each in bisection.omitted_commits)]
     if group.status != GroupStatus.KNOWN and not (bisection and bisection.culprit):
         lines += group.since[1:]
     lines += group.remarks

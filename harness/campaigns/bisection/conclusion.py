@@ -56,6 +56,7 @@ class Answer(msgspec.Struct, frozen=True):
     former_signatures: tuple[str, ...] = ()  # under which it was followed before a commit renamed it
     other_forms: tuple[str, ...] = ()  # further signatures that counted as the failure
     has_own_signature: bool = True  # If not, the suspect has failed only in those forms.
+    has_distrusted_reuse: bool = False  # The search had to start again with clean builds.
     renamed_from: str = ""  # another failure that ends at the suspect, which may then be innocent
 
 
@@ -88,6 +89,8 @@ class Conclusion(msgspec.Struct, frozen=True):
             parts = [f"{template.format(first.label)}, {chance}"]
         if answer.renamed_from:
             parts.append(f"earlier commits have {answer.renamed_from} instead")
+        if answer.has_distrusted_reuse:
+            parts.append("reused builds gave other results than clean ones, so `make` may miss changes")
         if not answer.has_own_signature:
             parts.append(f"there it has shown only as {join_with_and(answer.other_forms)}")
         return "; ".join(filter(None, [*parts, self.describe_former_names(), self.reason]))
@@ -103,18 +106,22 @@ def describe_suspects(suspects: Sequence[Suspect]) -> str:
     if not is_likelier_than_rest(first.probability):
         return f"{format_count(len(suspects), 'commit is', 'commits are')} left: {list_commits(suspects)}"
     suspect = f"the suspect is {first.label}, with {format_probability(first.probability)} and not confirmed"
-    return f"{suspect}; also left: {list_commits(others)}" if others else suspect
+    return f"{suspect}; also left: {list_commits(suspects, start=1)}" if others else suspect
 
 
 def is_likelier_than_rest(probability: float) -> bool:
     return round(probability, 2) > 1 / 2
 
 
-def list_commits(suspects: Sequence[Suspect]) -> str:
-    labels = [suspect.label for suspect in suspects]
-    if len(labels) > MAX_LISTED_COMMITS:
-        labels[MAX_LISTED_COMMITS - 1 :] = [f"{len(labels) - MAX_LISTED_COMMITS + 1} more"]
-    return join_with_and(labels)
+def list_commits(suspects: Sequence[Suspect], start: int = 0) -> str:
+    omitted = list_omitted_commits(suspects)
+    labels = [suspect.label for suspect in suspects[start : len(suspects) - len(omitted)]]
+    return join_with_and([*labels, f"{len(omitted)} more"] if omitted else labels)
+
+
+def list_omitted_commits(suspects: Sequence[Suspect]) -> list[str]:
+    """Returns the labels for which one line has no room."""
+    return [each.label for each in suspects[MAX_LISTED_COMMITS - 1 :]] if len(suspects) > MAX_LISTED_COMMITS else []
 
 
 def format_probability(probability: float) -> str:

@@ -134,6 +134,8 @@ class FailureSearch(Search):
         shown = f"fails in {tally.failures} of {tally.judged}" if batch.judged else commit.problem
         remarks = self._update()
         remarks += [f"also following {each}" for each in self._evidence.former_signatures if each not in former]
+        if (confirmation := self.state.confirmation) and confirmation.runs:
+            remarks.append(f"confirming: the suspect {confirmation.describe('its parent')}")
         seen = self.other_failures.union(*(trial.signatures for trial in trials))
         self.other_failures = set(filter(self._is_other_failure, seen))
         return "; ".join([f"{shown} ({name})", *remarks])
@@ -168,6 +170,7 @@ class FailureSearch(Search):
         answer = replace(
             answer,
             confirmation=replace(confirmation),
+            has_distrusted_reuse=self.state.needs_clean_builds,
             has_own_signature=bool(evidence.count_own_signature(group[-1])[0]),
             is_rise=any(commit.failures for commit in self.commits[: group.start]),
             renamed_from=evidence.find_possible_former_name(group, confirmation.failures / confirmation.runs),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 
@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
-from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
 from splitbrain.harness.campaigns.bisection.record import (
     BISECTIONS_FOLDER,
     Bisection,
+    CommitEvidence,
     SearchState,
     StoredReproducer,
 )
@@ -64,7 +65,9 @@ class NightSearch:
         if self.bisection.is_open:
             self._keep_reproducers(subject.reproducers)
         if self.bisection.state == BisectionState.UNFINISHED:
-            self.bisection = replace(self.bisection, reason=UNFINISHED_REASON, command=self._format_command())
+            suspects = self.bisection.suspects or _suspect_all(self.bisection.commits)
+            command = self._format_command()
+            self.bisection = replace(self.bisection, suspects=suspects, reason=UNFINISHED_REASON, command=command)
 
     def advance(
         self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
@@ -158,6 +161,8 @@ class NightSearch:
             reason = "; ".join(filter(None, [describe_doubt(search.compute_probabilities()), UNFINISHED_REASON]))
         elif state == BisectionState.UNFINISHED:
             state, reason = BisectionState.IMPOSSIBLE, f"{format_count(search.run_count, 'run')} did not decide it"
+        elif has_runs_left and not search.is_finished:  # It is inside a merge.
+            reason += f"; {UNFINISHED_REASON}"
         if search.is_finished or not has_runs_left:  # Every later night repeats the record, and needs only the counts.
             commits = [replace(commit, trials=[]) for commit in commits]
             remembered = SearchState(follows_rise=remembered.follows_rise)
@@ -197,6 +202,12 @@ class NightSearch:
         if self._folder.parent != Path(Plan().out).absolute():
             words += ["--out", relative_to_cwd(self._folder.parent)]
         return shlex.join(words)
+
+
+def _suspect_all(commits: Sequence[CommitEvidence]) -> tuple[Suspect, ...]:
+    """For a search that has not begun."""
+    candidates = commits[1 + commits[1].is_on_branch :]
+    return tuple(Suspect(each.commit, each.subject, 1 / len(commits)) for each in reversed(candidates))
 
 
 def _list_slowdown_options(plan: Plan) -> list[str]:

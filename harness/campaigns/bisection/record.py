@@ -9,13 +9,13 @@ import msgspec
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.conclusion import (
-    MAX_LISTED_COMMITS,
     Answer,
     BisectionState,
     Conclusion,
     Confirmation,
     Suspect,
     describe_suspects,
+    list_omitted_commits,
 )
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.diagnosis.failure import Failure
@@ -131,9 +131,9 @@ class Bisection(msgspec.Struct, frozen=True):
         return self.state == BisectionState.IMPOSSIBLE and (has_skipped_end or bool(self.limit))
 
     @property
-    def commits_left(self) -> list[str]:
-        """All suspects, if they are too many for `describe`."""
-        return [suspect.label for suspect in self.suspects] if len(self.suspects) > MAX_LISTED_COMMITS else []
+    def omitted_commits(self) -> list[str]:
+        """The suspects that `describe` only counts."""
+        return list_omitted_commits(self.suspects)
 
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure."""

@@ -172,7 +172,7 @@ def _suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
     if bisection is None or not bisection.command:
         return []
     return [
-        Step("Read the commit" if bisection.state == BisectionState.FOUND else "Find the commit", bisection.command)
+        Step("Read the change" if bisection.state == BisectionState.FOUND else "Find the commit", bisection.command)
     ]
 
 

@@ -71,7 +71,7 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
 
     night = build_overview(report)
     assert [len(change.groups) for change in night.changes] == [2, 1]
-    assert night.steps[0] == ("Read the commit", "go on")
+    assert night.steps[0] == ("Read the change", "go on")
     assert [bisection.signature for bisection in night.continued] == ["lost-update"]
     assert night.side_findings == ["dirty-read"]
     page, summary = read_first_screen(report), (report.folder / "summary.md").read_text()

@@ -111,7 +111,9 @@ class ReusedBuilds(ScriptedReproducer):
 @pytest.mark.parametrize("parallel", [1, 3])
 @pytest.mark.parametrize("stale_from", [0, 5, 20, 99], ids=["all bad", "too early", "too late", "all good"])
 def test_reused_builds_with_another_revisions_program_do_not_mislead(stale_from, parallel):
-    assert list_suspects(finish(make_search(ReusedBuilds(stale_from)), parallel)) == [12]
+    search = finish(make_search(ReusedBuilds(stale_from)), parallel)
+    assert list_suspects(search) == [12]
+    assert summarize_search(search).message.endswith("`make` may miss changes")
 
 
 def test_clean_build_without_a_verdict_refutes_a_reused_one():

@@ -293,6 +293,15 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
     assert project.play(14) == []
 
 
+def test_night_without_time_for_a_run_lists_every_commit_of_the_range(project, monkeypatch):
+    monkeypatch.setattr(night_search.NightSearch, "advance", lambda *_: None)
+    project.play(0)
+    (bisection,) = project.play(12, 4)
+    summary = (project.report.folder / "summary.md").read_text()
+    assert (bisection.runs, len(bisection.suspects)) == (0, 12)
+    assert all(commit[:12] in summary for commit in project.commits[1:13])
+
+
 def test_unfinished_bisection_of_release_1_3_starts_again_without_its_evidence(project):
     project.play(0)
     (first,) = project.play(12, 4, time="9m")
@@ -388,6 +397,7 @@ def test_merge_is_the_answer_until_a_later_night_has_searched_inside_it(project,
         (first,) = project.play(19, 4)
     assert project.find_culprit([first]) == 19
     assert "inside the merge, 3 commits are left" in first.describe()
+    assert first.describe().endswith("the next night goes on")
     assert shlex.split(first.command)[-3:] == ["diff", project.commits[5][:12], project.commits[19][:12]]
     assert project.find_culprit(project.play(19)) == 17
 
