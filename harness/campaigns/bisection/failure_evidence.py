@@ -9,7 +9,8 @@ A run that shows the failure always counts, also under these signatures:
 A run without the failure is a pass only if it could have shown it. Otherwise it would clear a bad commit, and a later
 one would get the blame. So a pass requires that
 
-- the check for this failure has finished, and no other failure may have hidden it;
+- the check for this failure has finished, and no other failure may have hidden it. An exit may, since its node stays
+  down or starts afresh, unless some run has had both;
 - the *needed* faults took effect: those that came before the failure in every failed run of its reproducer. A failure
   may have a second, rarer trigger. So the *typical* faults, those of most failed runs, must at least have taken effect
   in some run of this commit.
@@ -32,6 +33,8 @@ from splitbrain.harness.campaigns.bisection.bisected_failure import is_same_sign
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence, Trial
 from splitbrain.harness.campaigns.bisection.renames import are_similar, is_crash
 from splitbrain.harness.campaigns.bisection.search import MAX_UNSTARTED_RUNS
+from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.outcome import Check
 
 # Like `MAX_UNSTARTED_RUNS`, for runs that another failure has ended. That one may be intermittent too.
 MAX_HIDDEN_RUNS = 5
@@ -87,6 +90,8 @@ class FailureEvidence:
         self._signatures = self._trace_signatures(list(signatures))
         self.other_forms = tuple(sorted(filter(self._is_other_form, self._sightings))) if with_forms else ()
         self._fault_shares = self._measure_faults_of_failures()
+        trials = (trial for commit in commits for trial in commit.trials)
+        self._companions = {name for trial in trials if self.has_failure(trial) for name in trial.signatures}
         self._tallies: dict[str, list[Tally]] = defaultdict(lambda: [Tally() for _ in commits])
         for index, commit in enumerate(commits):
             for trial in commit.trials:
@@ -185,6 +190,10 @@ class FailureEvidence:
         """A related anomaly that the good end has too is an older bug."""
         return may_be_same(self._signatures[0], signature) and not self.is_at_good_end(signature)
 
+    def _may_hide_failure(self, signature: str) -> bool:
+        is_exit = parse_signature(signature).rule in {Check.EXIT, Check.ASSERTION}
+        return self._may_be_failure(signature) or (is_exit and signature not in self._companions)
+
     def _is_other_form(self, signature: str) -> bool:
         own = self._signatures[0]
         rivals = (each for each in self._sightings if may_be_same(signature, each) and not are_similar(own, each))
@@ -207,7 +216,7 @@ class FailureEvidence:
         tally.seconds += trial.seconds
         if self.has_failure(trial):
             tally.failures += trial.count
-        elif not trial.is_complete or any(map(self._may_be_failure, trial.signatures)):
+        elif not trial.is_complete or any(map(self._may_hide_failure, trial.signatures)):
             tally.unjudged += trial.count
             tally.hidden += trial.count * bool(trial.signatures)
         elif self.list_missing_faults(index, trial):

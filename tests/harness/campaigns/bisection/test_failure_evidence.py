@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.pass_criteria import CRASH_POINT_CRITERION
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
@@ -11,8 +12,10 @@ from splitbrain.harness.campaigns.bisection.failure_search import Step
 from splitbrain.harness.campaigns.bisection.reproducers import ObservedRun
 from splitbrain.harness.campaigns.bisection.result import summarize_search
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.outcome import Check, Outcome
 from tests.support.harness.fake_campaign import make_result_with_findings
 from tests.support.harness.scripted_bisection import LOST, ScriptedReproducer, make_crash, make_run
@@ -117,6 +120,16 @@ def test_crash_that_ends_at_the_commit_of_an_anomaly_does_not_excuse_it():
     rng = Random(1)
     search = bisect(lambda index: rng.choice([make_run(), make_run(LOST) if index >= 20 else make_crash(OLD)]))
     assert search.conclude().culprit.commit == "20"
+
+
+def test_run_that_went_on_after_another_exit_is_a_pass_only_if_the_failure_can_come_with_that():
+    restarted = replace(make_crash(OLD), observation=Observation("run", ConditionSet()))
+    search = make_search()
+    record(search, 30, make_run(LOST))
+    record(search, 10, restarted)
+    assert (search.commits[10].passes, search.commits[10].unjudged) == (0, 1)
+    record(search, 30, replace(restarted, findings=[*restarted.findings, *make_run(LOST).findings]))
+    assert search.commits[10].passes == 1
 
 
 def test_failure_is_followed_in_its_other_form():
