@@ -13,7 +13,6 @@ from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFail
 from splitbrain.harness.campaigns.bisection.conclusion import (
     BisectionState,
     Suspect,
-    describe_suspects,
     list_omitted_commits,
 )
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
@@ -215,12 +214,10 @@ def _bisect_slowdown(good: str, bad: str, plan: Plan, limits: dict[str, float], 
 
 
 def _summarize(search: Search, history: StoreHistory, *, signature: str = "", limit: str = "") -> BisectResult:
-    conclusion = search.conclude()
-    if conclusion.state == BisectionState.IMPOSSIBLE:
-        left = [describe_suspects(conclusion.suspects)] if conclusion.suspects else []
-        raise UsageError("\n".join([conclusion.reason, *left]))
-    result = summarize_search(search, signature=signature, limit=limit)
-    if conclusion.state != BisectionState.FOUND:
+    result, state = summarize_search(search, signature=signature, limit=limit), search.conclude().state
+    if state == BisectionState.IMPOSSIBLE:
+        raise UsageError(result.message)
+    if state != BisectionState.FOUND:
         return result
     return replace(result, command=history.format_show_command(result.suspects[0].commit, result.answer.last_good))
 

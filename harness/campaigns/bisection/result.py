@@ -41,7 +41,7 @@ class BisectResult(msgspec.Struct, frozen=True):
 
 
 def summarize_search(search: Search, *, signature: str = "", limit: str = "") -> BisectResult:
-    """Takes a search that has found its commit, or that was interrupted."""
+    """Takes a search that has found its commit, has given up, or was interrupted."""
     conclusion = search.conclude()
     tested = {
         each.commit: TestedCommit(
@@ -64,6 +64,8 @@ def summarize_search(search: Search, *, signature: str = "", limit: str = "") ->
     ]
     if conclusion.state == BisectionState.UNFINISHED:
         message = f"interrupted: {describe_suspects(conclusion.suspects) if suspects else 'no commit is suspect'}"
+    elif conclusion.state == BisectionState.IMPOSSIBLE:
+        message = "\n".join([conclusion.reason, *([describe_suspects(conclusion.suspects)] if suspects else [])])
     else:
         deed = "made the failure more frequent" if conclusion.answer.is_rise else "introduced the failure"
         deed = f"is the first to exceed the limit {limit}" if limit else deed

@@ -60,7 +60,9 @@ def replay_since_rename(index):
 
 
 def test_commits_that_the_only_reproducer_does_not_fit_stay_untested():
-    conclusion = bisect(replay_since_rename).conclude()
+    search = bisect(replay_since_rename)
+    conclusion = search.conclude()
+    assert "\n20 commits are left: " in summarize_search(search).message
     assert conclusion.state == BisectionState.IMPOSSIBLE
     assert CRASH_POINT_CRITERION in conclusion.reason
     assert sorted(int(each.commit) for each in conclusion.suspects) == list(range(1, 21))
