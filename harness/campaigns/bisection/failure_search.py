@@ -256,7 +256,8 @@ class FailureSearch(Search):
         suspect, parent = group[-1], group.start - 1
         if not (confirmation or self._is_worth_confirming(group)):
             return None
-        best = next(each for each in ranked if each in self._list_usable(suspect, parent))
+        usable = self._list_usable(suspect, parent)
+        best = next(each for each in ranked if each in usable)
         if confirmation is None:
             return self.bad_end, best  # No proven reproducer fits both.
         reproducer = next(each for each in ranked if each.name == confirmation.reproducer)
@@ -350,13 +351,14 @@ class FailureSearch(Search):
         if not (earlier or self._is_worth_confirming(group)):
             return
         usable = self._list_usable(suspect, parent)
-        names = [each.name for each in self._list_proven(usable)]
+        proven = self._list_proven(usable)
+        names = [each.name for each in proven]
         if not names:
             self.state.confirmation = None
             if not usable:
                 self.skip_commit(parent, "no reproducer fits both this commit and the next one")
         elif not (earlier and earlier.reproducer in names and confirming.does_hold(earlier, self._error)):
-            best = self._rank(self._list_proven(usable))[0].name
+            best = self._rank(proven)[0].name
             if not (earlier and earlier.reproducer == best):
                 self.state.confirmation = Confirmation(*pair, best)
 

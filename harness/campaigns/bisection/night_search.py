@@ -99,8 +99,10 @@ class NightSearch:
         if not self.bisection.is_unexplained:  # The run may be named after another of its violations.
             signature = self.bisection.signature.removeprefix(self._prefix)
             scenario = replace(scenario, signature=signature, signature_in_1_2=signature)
-        ids = map(compute_failure_group_id, (self.bisection.signature, *[name] * (name != REPLAY)))
-        path = self._folder / BISECTIONS_FOLDER / f"{'-'.join(ids)}.json"
+        stem = compute_failure_group_id(self.bisection.signature)
+        if name != REPLAY:
+            stem += f"-{compute_failure_group_id(name)}"
+        path = self._folder / BISECTIONS_FOLDER / f"{stem}.json"
         path.parent.mkdir(exist_ok=True)
         write_atomically(path, encode_portable_scenario(scenario, path.parent).decode())
         return str(path.relative_to(self._folder))
