@@ -92,8 +92,8 @@ def make_example():
     return history
 
 
-def answer(signature, *suspects, state="found", renamed_from=""):
-    return Answer(state, signature, tuple(Suspect(str(each)) for each in suspects), details=Details(renamed_from))
+def answer(signature, *suspects, state="found", **details):
+    return Answer(state, signature, tuple(Suspect(str(each)) for each in suspects), details=Details(**details))
 
 
 @pytest.mark.parametrize(
@@ -105,6 +105,7 @@ def answer(signature, *suspects, state="found", renamed_from=""):
         pytest.param([answer(LOSS, 3, state="unfinished")], Verdict.UNSOLVED, id="a right guess"),
         pytest.param([answer(LOSS, 5, state="unfinished")], Verdict.UNSOLVED, id="a wrong guess"),
         pytest.param([answer(LOSS, 5, renamed_from="other")], Verdict.UNSOLVED, id="perhaps only renamed"),
+        pytest.param([answer(LOSS, 5, has_own_signature=False)], Verdict.UNSOLVED, id="perhaps another bug"),
         pytest.param([answer(LOSS, 4, 3, 2)], Verdict.SOLVED, id="commits that no run tells apart"),
         pytest.param([answer(LOSS, 5, 4, 3)], Verdict.UNSOLVED, id="too many commits"),
         pytest.param([answer(LOSS, 4, 2)], Verdict.WRONG, id="several innocent commits"),

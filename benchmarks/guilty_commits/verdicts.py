@@ -27,6 +27,7 @@ class Suspect(msgspec.Struct, frozen=True):
 
 class Details(msgspec.Struct, frozen=True):
     renamed_from: str = ""
+    has_own_signature: bool = True
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -54,7 +55,7 @@ def judge_night(history: History, hashes: list[str], answers: Sequence[Answer], 
 
 
 def judge_answer(history: History, hashes: list[str], answer: Answer) -> Verdict:
-    if answer.state != "found" or answer.details.renamed_from:
+    if answer.state != "found" or answer.details.renamed_from or not answer.details.has_own_signature:
         return Verdict.UNSOLVED
     suspects = {hashes.index(suspect.commit) for suspect in answer.suspects}
     # A failure that is typical of no bug may be the consequence of either.

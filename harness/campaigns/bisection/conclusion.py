@@ -55,7 +55,7 @@ class Answer(msgspec.Struct, frozen=True):
     is_rise: bool = False  # Earlier commits have the failure too, but less often.
     former_signatures: tuple[str, ...] = ()  # under which it was followed before a commit renamed it
     other_forms: tuple[str, ...] = ()  # further signatures that counted as the failure
-    has_own_signature: bool = True  # If not, the suspect has failed only in those forms.
+    has_own_signature: bool = True  # If not, the suspect has failed only in those forms, and may be innocent.
     has_distrusted_reuse: bool = False  # The search had to start again with clean builds.
     renamed_from: str = ""  # another failure that ends at the suspect, which may then be innocent
 
@@ -67,15 +67,21 @@ class Conclusion(msgspec.Struct, frozen=True):
     answer: Answer = Answer()
 
     @property
+    def is_accusation(self) -> bool:
+        """Whether one of the suspects is to blame, and no other reading of the runs is left."""
+        return self.state == BisectionState.FOUND and self.answer.has_own_signature and not self.answer.renamed_from
+
+    @property
     def culprit(self) -> Suspect | None:
         """The first bad commit, if the search has found it and ruled out all others."""
-        is_certain = self.state == BisectionState.FOUND and len(self.suspects) == 1 and not self.answer.renamed_from
-        return self.suspects[0] if is_certain else None
+        return self.suspects[0] if self.is_accusation and len(self.suspects) == 1 else None
 
     def describe_answer(self, template: str, runs: int) -> str:
         """`template` accuses the commit, as "since {}" does."""
         first, answer, is_single = self.suspects[0], self.answer, len(self.suspects) == 1
         seen = answer.confirmation and answer.confirmation.describe("its parent" if is_single else "the last good one")
+        if not answer.has_own_signature:
+            template = "{} may be to blame"
         if not is_single:
             group = template.format(f"one of {len(self.suspects)} commits")
             parts = [f"{group}, which no run can tell apart: {list_commits(self.suspects)}"]
@@ -92,7 +98,7 @@ class Conclusion(msgspec.Struct, frozen=True):
         if answer.has_distrusted_reuse:
             parts.append("reused builds gave other results than clean ones, so `make` may miss changes")
         if not answer.has_own_signature:
-            parts.append(f"there it has shown only as {join_with_and(answer.other_forms)}")
+            parts.append(f"there it has shown only as {join_with_and(answer.other_forms)}, which may be another bug")
         return "; ".join(filter(None, [*parts, self.describe_former_names(), self.reason]))
 
     def describe_former_names(self) -> str:

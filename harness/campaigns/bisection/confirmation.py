@@ -2,13 +2,17 @@
 
 The runs that led to the suspect were chosen because they point at it, and a model has weighed them. Those of the
 confirmation end after that choice, and need no model. It *holds* once chance would seldom put so many of their failures
-into the suspect's runs (Fisher's exact test). For an error of 1 %, 3 failures in 3 runs against none in 7 are enough.
+into the suspect's runs (Fisher's exact test).
+
+That shows only that the suspect fails more often. It may have exposed an older bug, so a parent without a failure must
+also pass so often that a tenth of the suspect's rate would probably have shown. For an error of 1 %, that takes 22 runs
+if the suspect always fails, and at most 45.
 
 A scenario may fail only since a harmless commit has changed the timing. So the parent also gets a few runs of another
 reproducer, the *second opinion*, if the campaign has seen that one fail often.
 
-A suspect that fails only in other forms may have another bug. If the bad end often shows the failure's own signature,
-both get more runs, until the suspect shows it too or the two clearly differ.
+A suspect that fails only in other forms may have another bug. So it and the bad end get more runs, until it shows the
+failure's own signature or the two clearly differ. If neither happens, the answer does not accuse it.
 """
 
 from __future__ import annotations
@@ -18,17 +22,20 @@ from collections.abc import Iterable
 
 from splitbrain.harness.campaigns.bisection.conclusion import Confirmation
 from splitbrain.harness.campaigns.bisection.failure_evidence import MAX_HIDDEN_RUNS, FailureEvidence, Tally
+from splitbrain.harness.campaigns.bisection.failure_model import VARYING_RATE_PRIOR
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.reproducers import Reproducer
 from splitbrain.harness.util.stats import fisher_exact_p_value
 
-PARENT_RUNS_PER_TURN = 2  # For a rare failure, about this ratio takes the fewest runs.
+PARENT_RUNS_PER_TURN = 4
+# The rate that an exposed bug is assumed to have had: this share of the suspect's, but not less than the minimum.
+SHARE_OF_EXPOSED_BUG, MIN_RATE_OF_EXPOSED_BUG = 0.1, 0.05
 # The parent may fail later than the suspect. So it gets as many whole runs as the suspect needs for so many failures.
 FAILURES_IN_WHOLE_RUNS = 2
 MAX_MISS_OF_SECOND_OPINION = 0.1
 MAX_BATCHES_OF_SECOND_OPINION = 12
 MAX_CHANCE_OF_CONTRADICTION = 0.05
-MIN_FAILURES_OF_END, MIN_SHARE_OF_OWN_SIGNATURE = 5, 1 / 4
+MAX_FAILURES_IN_OTHER_FORMS = 30
 MAX_CHANCE_OF_MISSING_SIGNATURE = 0.01
 
 
@@ -43,13 +50,13 @@ def add_runs(confirmation: Confirmation, commit: str, tally: Tally, *, is_cut: b
 
 
 def does_hold(confirmation: Confirmation, error: float) -> bool:
-    failures = confirmation.parent_failures, confirmation.failures
-    runs = confirmation.parent_runs, confirmation.runs
-    return all(runs) and not count_missing_whole_runs(confirmation) and fisher_exact_p_value(failures, runs) <= error
+    is_parent_tested = not (count_missing_whole_runs(confirmation) or _may_have_exposed_bug(confirmation, error))
+    return is_parent_tested and _is_suspect_worse(confirmation, error)
 
 
-def is_turn_of_suspect(confirmation: Confirmation, pending_runs: int, pending_parent_runs: int) -> bool:
-    return PARENT_RUNS_PER_TURN * (confirmation.runs + pending_runs) <= confirmation.parent_runs + pending_parent_runs
+def is_turn_of_suspect(confirmation: Confirmation, error: float, pending_runs: int, pending_parent_runs: int) -> bool:
+    is_due = PARENT_RUNS_PER_TURN * (confirmation.runs + pending_runs) <= confirmation.parent_runs + pending_parent_runs
+    return is_due and not _is_suspect_worse(confirmation, error)
 
 
 def count_missing_whole_runs(confirmation: Confirmation) -> int:
@@ -72,9 +79,8 @@ def find_second_opinion(
 def choose_check_of_forms(evidence: FailureEvidence, suspect: int, bad_end: int) -> int | None:
     """Returns the commit whose runs can tell whether the suspect's other forms are this failure, or None."""
     own, failed = evidence.count_own_signature(suspect)
-    end_own, end_failed = evidence.count_own_signature(bad_end)
-    is_rare = end_failed >= MIN_FAILURES_OF_END and end_own < MIN_SHARE_OF_OWN_SIGNATURE * end_failed
-    if own or is_rare or suspect == bad_end:
+    _, end_failed = evidence.count_own_signature(bad_end)
+    if own or failed >= MAX_FAILURES_IN_OTHER_FORMS:
         return None
     return suspect if failed < end_failed else bad_end
 
@@ -95,6 +101,18 @@ def has_reuse_misled(index: int, commit: CommitEvidence, evidence: FailureEviden
         return False
     chance = fisher_exact_p_value((clean.failures, reused.failures), (clean.judged, reused.judged))
     return bool(clean.failures) or chance <= MAX_CHANCE_OF_CONTRADICTION
+
+
+def _is_suspect_worse(confirmation: Confirmation, error: float) -> bool:
+    failures = confirmation.parent_failures, confirmation.failures
+    runs = confirmation.parent_runs, confirmation.runs
+    return all(runs) and fisher_exact_p_value(failures, runs) <= error
+
+
+def _may_have_exposed_bug(confirmation: Confirmation, error: float) -> bool:
+    """Once the parent has failed, that is no longer in question."""
+    rate = max(MIN_RATE_OF_EXPOSED_BUG, SHARE_OF_EXPOSED_BUG * confirmation.failures / max(1, confirmation.runs))
+    return not confirmation.parent_failures and VARYING_RATE_PRIOR * (1 - rate) ** confirmation.parent_runs > error
 
 
 def _estimate_earlier_rate(reproducer: Reproducer) -> float:

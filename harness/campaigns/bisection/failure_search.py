@@ -273,7 +273,7 @@ class FailureSearch(Search):
         if not self._evidence.is_proven(best.name):
             return self.bad_end, best
         counts = (count_pending(index, reproducer) for index in (suspect, parent))
-        return suspect if confirming.is_turn_of_suspect(confirmation, *counts) else parent, reproducer
+        return suspect if confirming.is_turn_of_suspect(confirmation, self._error, *counts) else parent, reproducer
 
     def _find_second_opinion(self) -> tuple[Reproducer, int] | None:
         assert self.state.confirmation

@@ -97,9 +97,7 @@ class Search(ABC):
     def run_into_merges(self, run: Callable[[], None], history: StoreHistory, progress: ProgressReporter) -> None:
         """`run` returns when the search of the present commits, or the time, has ended."""
         run()
-        while (
-            conclusion := self._conclude_range()
-        ).state == BisectionState.FOUND and not conclusion.answer.renamed_from:
+        while (conclusion := self._conclude_range()).is_accusation:
             merge = conclusion.suspects[0]  # Of a group, that is the one which has been tested.
             is_entered = self.state.merge is not None and merge.commit == self.commits[-1].commit
             if is_entered or not (inside := history.list_merged(self.commits[0].commit, merge.commit)):

@@ -1,5 +1,6 @@
 """Tests that a commit is named only once new runs of it and of its parent bear that out."""
 
+from collections import Counter
 from random import Random
 
 import pytest
@@ -49,6 +50,20 @@ def test_search_goes_on_if_the_parent_fails_after_all():
     record(search, 19, *[make_run()] * 30)
     assert (search.compute_probabilities()[20] > 0.99, search.is_finished) == (True, False)
     assert list_suspects(finish(search)) == [12]
+
+
+def test_commit_that_makes_a_rare_bug_ten_times_as_frequent_is_not_named_for_it():
+    def run_commit(index):
+        runs[index] += 1
+        return make_run(LOST) if index >= 20 or (index >= 10 and not runs[index] % 10) else make_run()
+
+    runs = Counter()
+    assert list_suspects(bisect(run_commit)) == [10]
+
+
+@pytest.mark.parametrize("error, passes", [(0.01, 22), (0.001, 44)])
+def test_parent_of_a_commit_that_always_fails_gets_no_more_runs_than_a_tenth_of_that_rate_needs(error, passes):
+    assert bisect(fail_from(12), error=error).conclude().answer.confirmation.parent_runs == passes
 
 
 def test_replay_that_fails_only_since_a_harmless_commit_is_overruled_by_fresh_seeds():

@@ -138,7 +138,7 @@ def test_failure_is_followed_in_its_other_form():
     rng = Random(1)
     search = bisect(lambda index: make_run(rng.choice([LOST, *["stale-or-lost"] * 4])) if index >= 12 else make_run())
     assert (list_suspects(search), search.conclude().answer.other_forms) == ([12], ("stale-or-lost",))
-    assert search.run_count < 40
+    assert search.run_count < 60
 
 
 @pytest.mark.parametrize("followed, other", [(LOST, "stale-or-lost"), ("stale-or-lost", "stale-read")])
@@ -153,10 +153,25 @@ def test_other_form_that_is_another_bug_does_not_get_the_blame(followed, other):
     assert 20 in list_suspects(search)
 
 
-def test_answer_says_so_if_the_commit_has_shown_only_the_usual_form_of_a_rare_signature():
+@pytest.mark.parametrize("share", [0.05, 0.3])
+def test_earlier_bug_in_the_other_form_is_not_accused_although_it_is_the_commoner_one(share):
+    def run_commit(index):
+        if index >= 20 and rng.random() < share:
+            return make_run(LOST)
+        return make_run("stale-or-lost") if index >= 5 and rng.random() < 0.8 else make_run()
+
+    for seed in seeds(30):
+        rng = Random(seed)
+        culprit = bisect(run_commit).conclude().culprit
+        assert culprit is None or culprit.commit == "20"
+
+
+def test_commit_that_has_shown_only_the_other_form_is_no_culprit():
     search = bisect(lambda index: make_run("stale-or-lost") if index >= 12 else make_run())
-    assert summarize_search(search).message.endswith("there it has shown only as stale-or-lost")
-    assert list_suspects(search) == [12]
+    message = summarize_search(search).message
+    assert message.startswith("12 (Change 12) may be to blame: it fails in")
+    assert message.endswith("there it has shown only as stale-or-lost, which may be another bug")
+    assert (list_suspects(search), search.conclude().culprit) == ([12], None)
 
 
 class VariedFaults(ScriptedReproducer):

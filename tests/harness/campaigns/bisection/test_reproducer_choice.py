@@ -29,7 +29,7 @@ def test_replay_that_has_failed_by_luck_is_left_for_fresh_seeds(seed):
     record(search, 30, make_run(LOST))
     assert list_suspects(finish(search)) == [12]
     assert search.conclude().answer.confirmation.reproducer == FRESH
-    assert search.run_count < 70
+    assert search.run_count < 90
 
 
 def test_replay_that_works_stays_in_use():
