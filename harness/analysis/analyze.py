@@ -5,25 +5,31 @@ So a finding is one of three things. A *violation* has proof. An *unexplained* f
 the reason: it has a signature, and fails a night until it is marked. A *shortfall* of Splitbrain or the machine says
 nothing about the store, and only that may be tolerated (`harness/runner/classification.py`).
 
+**Detect first, excuse afterwards.** Each check reports all that it finds, and knows nothing of other checks or of
+excuses. One that cannot run says why. Only the review (`review/verdict.py`) lowers a finding or files it under another,
+and it keeps the rule and the evidence. These are its principles:
+
 1. **A wrong result is a violation,** whatever else has happened: no fault or shortage permits one. That covers the
    history (`history_findings.py`), Raft's invariants (`raft/`), and replicas that stay different, which the loop
    compares.
-2. **What worked must work again** (`liveness.py`), for each node, key and kind of operation. The store's time counts
-   from each restart or heal, while no other fault is in force, since a store may wait for its peers. An open port shows
-   nothing either way. The measure is the store's own earlier share of answers, beyond chance, because stores differ in
-   what they refuse. A conflict, a failed comparison and a redirect are answers. One failure hides no other.
-3. **No store is blamed for what it has never done.** The adapter may be wrong about a request that has never succeeded,
-   and a node that refuses may be a standby, unless all nodes once served at the same time. Slowness and a missed
-   default timeout break no promise. Such failures are unexplained at most. Under a sick leader, only an adapter's
-   promise makes an outage a violation (`outages.py`).
-4. **A crash is explained only by its cause or by the adapter** (`excuses.py`): its output names what a fault did, or it
-   is declared. A fault that was merely in force explains nothing, since faults are what brings out bugs. Any other
-   failed assertion or memory error is a violation, in any process and from the first start to the last stop. So is a
-   crash without a fault, and a member that never stays up again. The rest is unexplained.
-5. **An exit explains an outage only while its node is down.** Otherwise the mark of a harmless exit would hide a dead
-   cluster. Likewise, a failure is a symptom of another only if something links them (`harness/diagnosis/symptoms.py`).
-6. **The machine is blamed only for what was measured** (`machine_shortages.py`, `slowdowns.py`). "No space left" in a
-   log may come from a fault, or from a limit of the store's own.
+2. **What worked must work again** (`liveness.py`, `late_recoveries.py`), for each node, key and kind of operation
+   (`service.py`). The store's time counts from each restart or heal, while no other fault is in force, since a store
+   may wait for its peers. An open port shows nothing either way. The measure is the store's own earlier share of
+   answers, beyond chance, because stores differ in what they refuse. A conflict, a failed comparison and a redirect are
+   answers. One failure hides no other.
+3. **No store is blamed for what it has never done** (`review/outage_rules.py`). The adapter may be wrong about a
+   request that has never succeeded, and a node that refuses may be a standby, unless all nodes once served at the same
+   time. Slowness and a missed default timeout break no promise. Such failures are unexplained at most. Under a sick
+   leader, only an adapter's promise makes an outage a violation (`review/sick_leaders.py`).
+4. **A crash is explained only by its cause or by the adapter** (`crashes.py`, `review/excuses.py`): its output names
+   what a fault did, or it is declared. A fault that was merely in force explains nothing, since faults are what brings
+   out bugs. Any other failed assertion or memory error is a violation, in any process and from the first start to the
+   last stop. So is a crash without a fault, and a member that never stays up again. The rest is unexplained.
+5. **A crash explains an outage only at its own node, and only while it keeps that node from serving**
+   (`review/outage_causes.py`). Otherwise the mark of a harmless exit would hide a dead cluster. Likewise, a failure is
+   a symptom of another only if something links them (`harness/diagnosis/symptoms.py`).
+6. **The machine is blamed only for what this run has suffered** (`review/machine_shortages.py`,
+   `review/slowdowns.py`). "No space left" in a log may come from a fault, or from a limit of the store's own.
 7. **A pass is earned** (`pass_criteria.py`, `durability.py`): the faults took effect, and enough operations succeeded.
    A run that misses that is a shortfall, unless the store refused the load, replaced no leader or kept growing. What a
    pass did not test, and what was too brief to judge, is a caveat (`caveats.py`).
@@ -38,6 +44,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
@@ -45,13 +52,12 @@ from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
-from splitbrain.harness.analysis.crashes import CrashCheck, check_crashes
+from splitbrain.harness.analysis.crashes import check_logs
 from splitbrain.harness.analysis.durability import evaluate_durability_criteria, make_notes_about_disk_model
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
-from splitbrain.harness.analysis.late_recoveries import evaluate_recovery_times
-from splitbrain.harness.analysis.liveness import SLOW_RULE, check_liveness
-from splitbrain.harness.analysis.machine_shortages import blame_machine
-from splitbrain.harness.analysis.outages import check_outages
+from splitbrain.harness.analysis.late_recoveries import check_recoveries
+from splitbrain.harness.analysis.liveness import check_early_end, check_end, find_obstacle
+from splitbrain.harness.analysis.outages import Outage
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
@@ -71,25 +77,22 @@ from splitbrain.harness.analysis.resource_growth import (
     check_resource_growth,
     should_check_resource_growth,
 )
-from splitbrain.harness.analysis.run_facts import collect_run_facts
+from splitbrain.harness.analysis.review.verdict import Detections, review_run
+from splitbrain.harness.analysis.sick_leaders import check_sick_leaders
 from splitbrain.harness.analysis.slumps import SlumpDetector
-from splitbrain.harness.diagnosis.damage import name_damage
-from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash, merge_excused_crashes
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import (
     FailedCheck,
     Finding,
-    convert_violations_to_failure_records,
     sort_root_causes_first,
     worst_outcome,
 )
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
-from splitbrain.harness.diagnosis.symptoms import separate_symptoms
+from splitbrain.harness.diagnosis.lowered import Lowered, SkippedCheck
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.storage.power import UNSYNCED_NAMES
 from splitbrain.harness.faults.storage.records import PowerCutEvidence
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits
 from splitbrain.harness.record.fault_history import (
     describe_fault_with_actual_target,
     is_membership_restored,
@@ -120,7 +123,9 @@ class RunAnalysis(msgspec.Struct):
     symptoms: list[Finding] = []  # the violations that `findings` explain
     failures: list[FailedCheck] = []  # of findings and symptoms alike; scenarios record the first one
     excused_crashes: list[ExcusedCrash] = []
-    error_ranges: list[tuple[Path, int, int]] = []  # see `LogCheck`
+    error_ranges: list[tuple[Path, int, int]] = []  # see `LogReview`
+    lowered: list[Lowered] = []
+    skipped_checks: list[SkippedCheck] = []
 
     @property
     def explanation(self) -> str | None:
@@ -134,75 +139,82 @@ class RunAnalysis(msgspec.Struct):
 
 def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: None) -> RunAnalysis:
     """Runs all checks on a run's log. If the user presses Ctrl-C, unchecked histories get the verdict "unknown"."""
-    # The checks append findings to the log. Give them a copy, so that analyzing a log twice gives the same result.
-    log = msgspec.structs.replace(log, findings=list(log.findings), ending=msgspec.structs.replace(log.ending))
-    extra_checks = get_store_specific_checks(log.plan.system).extra_checks
+    # The checks append to the log. Give them a copy, so that analyzing a log twice gives the same result.
+    log = replace(log, findings=list(log.findings), skipped_checks=list(log.skipped_checks), ending=replace(log.ending))
     verdicts = _check_histories(log, print_message)
-    if log.ending.stopped_at_violation and all(verdict.verdict == "valid" for verdict in verdicts.values()):
-        log.add_infrastructure_error(
-            "the live check stopped the run, but the check of the whole history found no violation"
-        )
-
-    raft = check_raft_events(log.nodes.events)
-    log.findings += raft.findings
-    disks: DiskComparison | None = None
-    raft_logs: RaftLogs = []
-    if ExtraCheck.RAFT_DISKS in extra_checks:
-        disks, raft_logs = _compare_node_disks(log, raft)
-    if disks is not None:
-        log.findings += disks.findings
-    if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_write_acked_by_minority(log)):
-        log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
-    crashes = check_crashes(log)
-
     slumps = SlumpDetector.from_log(log)
-    criteria = [*evaluate_pass_criteria(log), *evaluate_recovery_times(log, slumps)]
-    resources = None
+    outages = _check_liveness(log, slumps)
+    raft, disks, raft_logs = _check_raft(log)
+    log.findings += _failed_heal_findings(log)
+    criteria, resources = evaluate_pass_criteria(log), None
     if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
-    findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes)
-    if not any(finding.is_violation for finding in findings) and (unmet := evaluate_durability_criteria(log)):
-        criteria += unmet
-        findings = _collect_findings(log, raft, criteria, verdicts, slumps, crashes)
+    anomalies, durability = _history_findings_by_time(log, verdicts), evaluate_durability_criteria(log)
+
+    review = review_run(log, Detections(slumps.service, anomalies, check_logs(log), outages, criteria, durability))
+    findings = review.findings or [_pass_finding(log)]
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
-    failures = list(dict.fromkeys(convert_violations_to_failure_records(findings)))
-    excused = _list_excused_crashes(crashes.excused, findings)
-    symptoms: list[Finding] = []
-    if any(finding.is_failure for finding in findings):
-        facts = collect_run_facts(log, findings, crashes.logged)
-        findings, symptoms = separate_symptoms(name_damage(findings, facts), facts)
-    if outcome == Outcome.VIOLATION:
-        findings = _add_notes(log, findings)
     return RunAnalysis(
         outcome,
-        findings,
+        _add_notes(log, findings) if outcome == Outcome.VIOLATION else findings,
         verdicts,
-        criteria,
+        review.criteria,
         raft,
         disks,
         raft_logs,
         resources,
-        caveats,
-        symptoms,
-        failures,
-        excused,
-        crashes.error_ranges,
+        [*review.caveats, *caveats],
+        review.symptoms,
+        review.failures,
+        review.excused_crashes,
+        review.error_ranges,
+        review.lowered,
+        list(dict.fromkeys(log.skipped_checks)),
     )
 
 
-def _list_excused_crashes(crashes: list[ExcusedCrash], findings: list[Finding]) -> list[ExcusedCrash]:
-    """Leaves out the crashes that are violations after all, as when their node has stayed down."""
-    violations = {(finding.node, compute_finding_signature(finding)) for finding in findings if finding.is_violation}
-    return merge_excused_crashes(crash for crash in crashes if (crash.node, crash.signature) not in violations)
+def _check_liveness(log: RunLog, slumps: SlumpDetector) -> list[Outage]:
+    outages = list(check_sick_leaders(log))
+    if log.findings_of_checks(Check.LIVENESS):  # Release 1.2 has stored these in place of their facts.
+        return outages
+    outages += check_recoveries(log, slumps)
+    if not (log.has_node_failure or log.ending.interrupted):
+        outages += check_early_end(log)
+    if obstacle := find_obstacle(log):
+        log.skipped_checks.append(SkippedCheck(Check.LIVENESS, obstacle))
+        return outages
+    return [*outages, *check_end(log, slumps)]
+
+
+def _check_raft(log: RunLog) -> tuple[RaftCheck, DiskComparison | None, RaftLogs]:
+    """Adds its findings to the log."""
+    extra_checks = get_store_specific_checks(log.plan.system).extra_checks
+    raft, disks, raft_logs = check_raft_events(log.nodes.events), None, RaftLogs()
+    log.findings += raft.findings
+    for node in raft.nodes_with_gaps:
+        log.findings.append(Finding(Outcome.INCONCLUSIVE, Check.EVENTS, node=node, evidence=ADVICE_LOWER_RATE))
+    if ExtraCheck.RAFT_DISKS in extra_checks and log.nodes.data_dir is not None:
+        if log.findings_of_checks(Check.INVARIANT):
+            reason = "the disks were not compared, since the events no longer show what is committed"
+            log.skipped_checks.append(SkippedCheck(Check.INVARIANT, reason))
+        else:
+            committed = raft.committed if is_membership_restored(log) else NOTHING_COMMITTED
+            damaged = sorted(find_corrupted_nodes(log))
+            disks, raft_logs = compare_raft_logs_on_disk(log.nodes.data_dir, committed, damaged)
+    if disks is not None:
+        log.findings += disks.findings
+    if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_write_acked_by_minority(log)):
+        log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
+    return raft, disks, raft_logs
 
 
 def summarize_consensus_properties(log: RunLog, analysis: RunAnalysis) -> list[ConsensusProperty]:
     """Summarizes what an analyzed run shows about each consensus property, such as agreement."""
     requires_majority = ExtraCheck.MAJORITY_WRITES in get_store_specific_checks(log.plan.system).extra_checks
-    analyzed_log = msgspec.structs.replace(log, findings=[*analysis.findings, *analysis.symptoms])
+    analyzed_log = replace(log, findings=[*analysis.findings, *analysis.symptoms])
     return evaluate_consensus_properties(analyzed_log, analysis.raft, requires_majority=requires_majority)
 
 
@@ -234,6 +246,10 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
             logger.exception("the check of %s failed", name)
             verdicts[name].reason = f"internal error: {type(error).__name__}: {error}"
             log.add_infrastructure_error(f"{name} could not be checked: {verdicts[name].reason}")
+    if log.ending.stopped_at_violation and all(verdict.verdict == "valid" for verdict in verdicts.values()):
+        log.add_infrastructure_error(
+            "the live check stopped the run, but the check of the whole history found no violation"
+        )
     return verdicts
 
 
@@ -247,59 +263,6 @@ def _checker_budget_per_workload(log: RunLog) -> Budget:
         return STEP_BUDGET
     total_seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.times.extended_ns) / SECOND)
     return Budget(seconds=total_seconds / len(log.plan.workloads))
-
-
-def _compare_node_disks(log: RunLog, raft: RaftCheck) -> tuple[DiskComparison | None, RaftLogs]:
-    """Compares the Raft logs on the nodes' disks. Skips this if the run has already violated an invariant."""
-    if log.nodes.data_dir is None or log.findings_of_checks(Check.INVARIANT):
-        return None, []
-    committed = raft.committed if is_membership_restored(log) else NOTHING_COMMITTED
-    return compare_raft_logs_on_disk(log.nodes.data_dir, committed, sorted(find_corrupted_nodes(log)))
-
-
-def _collect_findings(
-    log: RunLog,
-    raft: RaftCheck,
-    criteria: list[PassCriterion],
-    verdicts: dict[str, Verdict],
-    slumps: SlumpDetector,
-    crashes: CrashCheck,
-) -> list[Finding]:
-    """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
-    infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-    exited_nodes = {finding.node for finding in crashes.exits}
-    liveness_failures = [] if crashes.has_ended_run else check_liveness(log, slumps, exited_nodes)
-
-    findings = _history_findings_by_time(log, verdicts)
-    findings += log.findings_of_checks(Check.ASSERTION, Check.INVARIANT)
-    for node in raft.nodes_with_gaps:
-        findings.append(Finding(Outcome.INCONCLUSIVE, Check.EVENTS, node=node, evidence=ADVICE_LOWER_RATE))
-    findings += log.findings_of_checks(Check.EXIT)
-    findings += infrastructure_errors  # A failed adapter check says more than the start that it has prevented.
-    findings += crashes.exits
-    findings += log.findings_of_checks(Check.REPLICAS, Check.LOG)
-    findings += log.findings_of_checks(Check.PASS_CRITERION)
-    has_failure = any(finding.is_failure for finding in (*findings, *liveness_failures))
-    findings += _early_end_findings(log, has_failure=has_failure)
-    findings += _failed_heal_findings(log)
-    findings += liveness_failures
-    findings += check_outages(log)
-
-    # If a failure ended the run early, report only that failure. Do not also complain that the run tested too little.
-    was_cut_short = (
-        log.findings_of_checks(Check.INVARIANT, Check.PASS_CRITERION)
-        or log.recovery.stuck_step
-        or (has_failure and not log.ending.completed)
-        or (infrastructure_errors and not log.ending.completed)
-    )
-    if not was_cut_short:
-        has_outage = any(each.is_failure and each.rule != SLOW_RULE for each in liveness_failures)
-        is_explained = has_outage or infrastructure_errors or find_nodes_down_by_exits(log) or not log.ending.completed
-        findings += _unmet_criteria_findings(criteria, is_alone=not findings, may_suspect_store=not is_explained)
-    if not findings:
-        return [_pass_finding(log)]
-    findings = [blame_machine(log, finding) for finding in findings]
-    return [finding for outcome in Outcome for finding in findings if finding.outcome == outcome]
 
 
 def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list[Finding]:
@@ -318,16 +281,6 @@ def _history_findings_by_time(log: RunLog, verdicts: dict[str, Verdict]) -> list
     return firsts + [finding for findings in by_workload for finding in findings[1:]]
 
 
-def _early_end_findings(log: RunLog, *, has_failure: bool) -> list[Finding]:
-    if log.ending.interrupted:
-        return [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]
-    if log.ending.stopped_at_violation:
-        return [Finding(Outcome.INCONCLUSIVE, Check.STOPPED)]
-    if not log.ending.completed and not has_failure and not log.findings_of_checks(Check.PASS_CRITERION):
-        return [Finding(Outcome.INCONCLUSIVE, Check.ENDED)]
-    return []
-
-
 def _failed_heal_findings(log: RunLog) -> list[Finding]:
     """Returns a finding for each fault that the harness tried to undo (heal) but could not.
 
@@ -343,32 +296,6 @@ def _failed_heal_findings(log: RunLog) -> list[Finding]:
         if fault.id in reasons:
             subject = f"{fault.id} ({describe_fault_with_actual_target(log, fault)})"
             findings.append(Finding(Outcome.INFRASTRUCTURE, Check.HEAL, subject=subject, evidence=reasons[fault.id]))
-    return findings
-
-
-def _unmet_criteria_findings(
-    criteria: list[PassCriterion], *, is_alone: bool, may_suspect_store: bool
-) -> list[Finding]:
-    """Returns a finding for each pass criterion that the run has not met, such as a minimum number of successes.
-
-    Other findings probably explain the unmet criteria. Only without any (`is_alone`) do these get advice.
-    """
-    findings = []
-    advice_given = set()
-    for criterion in criteria:
-        if criterion.met:
-            continue
-        evidence = f"required {criterion.required}, observed {criterion.observed}"
-        if is_alone and criterion.advice and criterion.advice not in advice_given:
-            evidence += f"; {criterion.advice}"
-            advice_given.add(criterion.advice)
-        if criterion.failure and may_suspect_store:
-            evidence = f"{criterion.name}: {evidence}"
-            findings.append(Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, criterion.failure, evidence=evidence))
-        else:
-            findings.append(
-                Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=criterion.name, evidence=evidence)
-            )
     return findings
 
 

@@ -10,7 +10,6 @@ from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.oddities import describe_oddities
-from splitbrain.harness.analysis.outages import describe_outages
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.cluster import Fault
@@ -28,7 +27,7 @@ from splitbrain.harness.util.units import SECOND
 
 
 def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
-    return [*describe_outages(log), *log.caveats, *_describe_clock_steps(log)]
+    return [*log.caveats, *_describe_failed_faults(log), *_describe_clock_steps(log)]
 
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDetector | None = None) -> list[str]:
@@ -41,6 +40,12 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDete
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]
     return list(dict.fromkeys(caveats))
+
+
+def _describe_failed_faults(log: RunLog) -> Iterator[str]:
+    for step in log.faults.steps:
+        if step.phase == FaultPhase.FAILED and not step.evidence.get("targets_down"):
+            yield f"{step.fault} failed, and was undone: {step.evidence.get('reason')}"
 
 
 def _describe_clock_steps(log: RunLog) -> Iterator[str]:

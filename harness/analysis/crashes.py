@@ -1,68 +1,168 @@
-"""Gathers the findings about crashes, from exits and logs, and the finding for a cluster that never came up."""
+"""Finds the crashes of a run, in the nodes' exits and in their logs. `review/excuses.py` judges them.
+
+A *crash* is an exit that Splitbrain did not ask for, or an error report in a log, of any process of a node. It lasts
+from its first fatal line to the end of its process (`harness/nodes/crash_start.py`). An error that the adapter's
+`log_ignore` matches is none.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from pathlib import Path
+import re
+import signal
+from collections.abc import Iterator, Sequence
+from itertools import filterfalse
 from typing import NamedTuple
 
-from msgspec.structs import replace
+import msgspec
 
-from splitbrain.harness.analysis.excuses import EXCUSE_GRACE_NS
-from splitbrain.harness.analysis.exit_findings import insert_final_exits, list_excused_exits, list_exit_findings
-from splitbrain.harness.analysis.logged_errors import find_logged_errors
-from splitbrain.harness.analysis.node_exits import NodeExits
-from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
-from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
+from splitbrain.harness.analysis.crash_signatures import name_crash, name_exit
+from splitbrain.harness.analysis.released_signatures import drop_rust_backtraces
+from splitbrain.harness.diagnosis.lowered import SkippedCheck
+from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION, find_exit_signal
+from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, read_errors
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.crashes.log_scanner import LogError, scan_log
+from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
+from splitbrain.harness.nodes.crashes.released import find_logged_frame
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, is_mild
+from splitbrain.harness.nodes.log_times import LogTimeIndex
+from splitbrain.harness.nodes.output import OutputSpan, find_lead_in, find_whole_line, quote_exit
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.record.run_log import RunLog
-
-START_RULE = "start"
-
-
-class CrashCheck(NamedTuple):
-    exits: list[Finding]  # for the exits that have not ended the run, and for a start that failed
-    excused: list[ExcusedCrash]
-    error_ranges: list[tuple[Path, int, int]]  # see `LogCheck`
-    has_ended_run: bool
-    logged: list[Finding]  # see `LogCheck.occurrences`
+from splitbrain.harness.record.subjects import NodeLogs, RecordedExit
 
 
-def check_crashes(log: RunLog) -> CrashCheck:
-    """Adds all other findings to `log`, which must be the analysis' own copy."""
-    exits = NodeExits(log)
-    log.findings = insert_final_exits(exits, log.findings)
-    findings = list_exit_findings(exits)
-    logs = find_logged_errors(exits, [*log.findings_of_checks(Check.ASSERTION), *findings])
-    log.findings += logs.findings
-    findings = [finding for finding in findings if not _is_logged_by_node(exits, finding, logs.findings)]
-    if symptom := log.nodes.startup_failure:
-        has_violation = any(finding.is_violation for finding in (*findings, *log.findings))
-        causes = [] if has_violation else [_make_startup_finding(symptom, findings.pop() if findings else None)]
-        findings = causes + [
-            replace(each, evidence=f"{each.evidence}\nthe cluster did not come up") for each in findings
-        ]
-    return CrashCheck(
-        findings,
-        [*list_excused_exits(exits), *logs.excused],
-        logs.error_ranges,
-        exits.has_ended_run(),
-        logs.occurrences,
+class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
+    node: str
+    at_ns: int  # when it began
+    kind: CrashKind
+    message: str  # shortened, for display
+    name: str = ""  # its signature, without the check
+    former_names: tuple[str, ...] = ()  # and messages, which a user's patterns may date from
+    line: str = ""  # that `message` quotes
+    lead_in: str = ""  # the lines before the message that belong to the crash
+    errors: tuple[str, ...] = ()  # those that were logged just before it
+    exit_signal: int | None = None
+    process: int = 0  # see `NodeOutput.process`; 0 if unknown
+    is_only_logged: bool = False
+    is_worker: bool = False  # The node has outlived this process.
+    has_served: bool = True  # It has accepted connections.
+    is_starting: bool = False  # It has done so for a moment at most, and has answered no request.
+    is_at_shutdown: bool = False
+    fails_fast: bool = False
+    # The faults that have made calls of this process fail or hang. Another name is the start of a Compose project.
+    exposed_to: Sequence[str] = ()
+
+    @property
+    def is_plain(self) -> bool:
+        return self.kind is CrashKind.DELIBERATE_EXIT or (self.is_worker and self.kind is CrashKind.ABORT)
+
+    @property
+    def is_panic(self) -> bool:
+        return self.is_only_logged or bool(CRASH_LINE.search(self.message))
+
+    @property
+    def is_certain_bug(self) -> bool:
+        """A language's own check, such as Python's `KeyError`, also fails for a wrong setting or during a teardown."""
+        is_explicit_assertion = self.kind is CrashKind.ASSERTION and FAILED_ASSERTION.search(self.message)
+        return self.kind is CrashKind.MEMORY_ERROR or bool(is_explicit_assertion)
+
+    @property
+    def is_killed(self) -> bool:
+        return self.exit_signal == signal.SIGKILL
+
+
+class Exit(NamedTuple):
+    crash: Crash
+    facts: CrashFacts
+    assertion: FailedAssertion | None  # as the store's own checks have read it
+
+
+class LoggedCrash(NamedTuple):
+    span: OutputSpan
+    error: LogError
+    facts: CrashFacts
+
+
+def read_exit(log: RunLog, recorded: RecordedExit) -> Exit:
+    event, crash = recorded.event, read_crash(recorded.event.fields)
+    fields, code = event.fields, event.fields.get("code")
+    last_lines = drop_rust_backtraces(fields).get("last_lines", [])
+    last_lines = [*filterfalse(is_mild, last_lines[:-1]), *last_lines[-1:]]
+    assertion = get_store_specific_checks(log.plan.system).classify_exit(code, last_lines)
+    fails_fast, at_start = fields.get("fails_fast", False), fields.get("at_start")
+    # `crashed` is never set under `fails_fast`.
+    has_served = fields.get("crashed", event.kind != EventKind.FAILED_OPENING) or (fails_fast and at_start is False)
+    facts = CrashFacts(
+        node=event.node,
+        at_ns=recorded.began_ns,
+        kind=CrashKind.ASSERTION if assertion else crash.kind,
+        message=quote_exit(fields),
+        name=name_exit(crash, code),
+        former_names=(name_exit(crash.as_in_1_2(), code), name_exit(crash.as_in_1_3(), code), *crash.gist_in_1_3),
+        line=find_whole_line(fields),
+        lead_in=find_lead_in(fields),
+        errors=tuple(line for stream in fields.get("output", ()) for line in stream.get("errors", ())),
+        exit_signal=find_exit_signal(code),
+        process=fields.get("process", 0),
+        is_worker=event.kind == EventKind.WORKER_CRASHED,
+        has_served=has_served,
+        is_starting=(bool(at_start) or not has_served) and not fields.get("has_answered"),
+        is_at_shutdown=event.kind == EventKind.CRASHED_AT_SHUTDOWN,
+        fails_fast=fails_fast,
+        exposed_to=fields.get("exposed_to", ()),
     )
+    return Exit(crash, facts, assertion)
 
 
-def _is_logged_by_node(exits: NodeExits, finding: Finding, logged: Sequence[Finding]) -> bool:
-    """An error in the log at the same moment says more than a worker's signal, and a violation more than a doubt."""
-    is_worker = any(each.facts.is_worker and (each.node, each.at_ns) == (finding.node, finding.at_ns) for each in exits)
-    return any(
-        other.node == finding.node
-        and abs((other.at_ns or 0) - (finding.at_ns or 0)) < EXCUSE_GRACE_NS
-        and (is_worker if other.outcome == finding.outcome else other.is_violation and finding.is_unexplained)
-        for other in logged
-    )
+def check_logs(log: RunLog) -> list[LoggedCrash]:
+    """Records in `log`, which must be the analysis' own copy, which logs could not be read."""
+    logs, found = log.nodes.logs or NodeLogs({}, 0), list[LoggedCrash]()
+    for node, span in ((node, span) for node, spans in logs.spans.items() for span in spans):
+        try:
+            found += _scan_span(log, logs, node, span)
+        except OSError as error:
+            if (
+                skipped := SkippedCheck(Check.LOG, f"the log of {node} could not be read: {error}")
+            ) not in log.skipped_checks:
+                log.skipped_checks.append(skipped)
+                log.add_infrastructure_error(skipped.reason)
+    return found
 
 
-def _make_startup_finding(symptom: str, last_exit: Finding | None) -> Finding:
-    """The adapter or the store may be at fault. So the finding has a signature, but accuses neither."""
-    finding = last_exit or Finding(Outcome.INFRASTRUCTURE, Check.LIVENESS, START_RULE)
-    return replace(finding, outcome=Outcome.INFRASTRUCTURE, evidence=symptom)
+def is_ignored(error: LogError, logs: NodeLogs) -> bool:
+    crash = error.crash
+    texts = crash.message, crash.location, crash.as_in_1_2().location, find_logged_frame(error) or ""
+    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
+
+
+def _scan_span(log: RunLog, logs: NodeLogs, node: str, span: OutputSpan) -> Iterator[LoggedCrash]:
+    times: LogTimeIndex | None = None
+    # The adapter's patterns, such as "FATAL", also match what a correct store says when it is stopped.
+    for error in scan_log(span.path, span.start, span.end, () if span.is_shutdown else logs.error_patterns):
+        if is_ignored(error, logs):
+            continue
+        times = times or LogTimeIndex(span.path.parent)
+        written_ns = min(times.time_of_byte(span.path.name, error.offset) or logs.end_ns, logs.end_ns)
+        recent_offset = max(span.start, times.size_before(span.path.name, written_ns - JUST_BEFORE_NS))
+        facts = CrashFacts(
+            node=node,
+            at_ns=written_ns - log.times.start_ns,
+            kind=error.crash.kind,
+            message=error.crash.message,
+            name=name_crash(error.crash),
+            former_names=(name_crash(error.crash.as_in_1_2()),),
+            line=error.line,
+            errors=tuple(read_errors(span.path, recent_offset, error.offset)),
+            process=span.process,
+            is_only_logged=True,
+            has_served=span.served,
+            is_starting=not span.served,
+            is_at_shutdown=span.is_shutdown,
+            fails_fast=logs.fails_fast,
+            exposed_to=span.exposed_to,
+        )
+        yield LoggedCrash(span, error, facts)

@@ -10,8 +10,8 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LONGER_RUN, PassCriterion
+from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.analysis.stale_read_roles import NodeRoles
 from splitbrain.harness.analysis.unreached_writes import describe_unreached_writes
 from splitbrain.harness.cluster import UnsupportedFault

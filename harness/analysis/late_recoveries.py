@@ -1,75 +1,51 @@
-"""Measures how long a store took to recover from each restart or heal. `liveness.py` judges the times.
+"""Finds the *delays*: the recoveries from a restart or heal that took longer than the timeout.
 
+A store that is late after one fault may be well by the end of the run, so the final reads alone would let it pass.
 There are three sources, since clients send nothing while the loop waits for a node: the slumps of the load, the rounds
-of final reads, and the time until a restarted node opened its port. Each gives a lower bound.
-
-A store that is late after one fault may be well by the end of the run, so the final reads alone would let it pass. A
-*delay* is a recovery that took longer than the timeout. Only calm time counts (`harness/record/calm_periods.py`),
-since a correct store may wait for a peer that another fault keeps down.
+of final reads, and the time until a restarted node opened its port. Each gives a lower bound. Only calm time counts
+(`harness/record/calm_periods.py`), since a correct store may wait for a peer that another fault keeps down.
 
 For example, a fault is healed at 20 s, the timeout is 10 s, and a client writes once a second:
 
 | the writes that fail | the delay |
 |---|---|
 | all from 20 s to 34 s | at least 14 s |
+| all but one from 20 s to 50 s | at least 30 s: one answer is no recovery |
 | those from 20 s to 24 s, and one at 34 s | none: the store was back in time, and one failure is no outage |
-
-The machine may give a delay an *excuse* or a *doubt* (`slowdowns.py`). With an excuse it is no failure, but the run
-cannot pass. With a doubt it is an unexplained failure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
 from itertools import groupby
 from typing import NamedTuple
 
-from splitbrain.harness.analysis.pass_criteria import PassCriterion
-from splitbrain.harness.analysis.slowdowns import (
-    discount_machine,
-    doubt_delay,
-    explain_delay,
-    measure_idle_ns,
-    measure_stall_ns,
-)
+from splitbrain.harness.analysis.outages import Extent, Outage
+from splitbrain.harness.analysis.service import Reply, find_longest_gap
 from splitbrain.harness.analysis.slumps import (
-    CHANCE,
     SUSPICIOUS_CHANCE,
     Share,
     Slump,
     SlumpDetector,
     describe_most_frequent_error,
-    is_slowness,
     may_be_conflicts,
 )
 from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.calm_periods import find_longest_calm
-from splitbrain.harness.record.file_damage import find_corrupted_nodes
-from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
+SLOW_RULE = "slow"
 # With this evidence, a fault has waited for nothing but its nodes' ports.
 PORT_EVIDENCE = frozenset({"listening", "pids_listening", "silent"})
-MIN_FAIR_SHARE = 2 / 3
+MIN_CALM_SHARE = 2 / 3  # of a wait that a fault has given up
 MAX_SHARE_IN_OUTAGE = 1 / 2  # of the usual answers
 MAX_SHARE_UNDER_CONTENTION = 1 / 5  # Contention comes and goes with the load, but each conflict has a winner.
-
-
-class Delay(NamedTuple):
-    subject: str  # such as "register write operations failed"
-    start_ns: int
-    length_ns: int
-    node: str = ""
-    starting_nodes: tuple[str, ...] = ()  # if it is the time until these had opened their ports
-    details: tuple[str, ...] = ()
-    excuse: str | None = None  # how the machine explains it
-    doubt: str | None = None  # why the store may be right all the same
-    has_ended: bool = True  # False if the store was not seen to recover
-    may_start_later: bool = False  # if only its length was recorded
-
-    def describe(self) -> str:
-        return f"{self.subject} for at least {self.length_ns / SECOND:.1f} s, from {self.start_ns / SECOND:.1f} s on"
 
 
 class FaultRecovery(NamedTuple):
@@ -78,9 +54,15 @@ class FaultRecovery(NamedTuple):
     fault: Fault
     heal: FaultProgress
     end: FaultProgress
-    calm_start_ns: int
-    calm_ns: int
-    fair_share: float  # of that wait; other faults and the machine have taken the rest
+    calm: tuple[int, int]  # its longest part without another fault
+
+    @property
+    def calm_ns(self) -> int:
+        return self.calm[1] - self.calm[0]
+
+    @property
+    def waited_ns(self) -> int:
+        return max(1, self.end.at - self.heal.at)
 
     @property
     def awaits_ports(self) -> bool:
@@ -95,46 +77,37 @@ def list_unconfirmed_recoveries(log: RunLog) -> list[FaultRecovery]:
     return [each for each in _iter_fault_recoveries(log) if each.end.phase == FaultPhase.HEAL_UNCONFIRMED]
 
 
-def list_late_recoveries(log: RunLog, slumps: SlumpDetector) -> list[Delay]:
-    delays = list(_iter_late_ports(log))
+def check_recoveries(log: RunLog, slumps: SlumpDetector) -> Iterator[Outage]:
+    yield from _iter_late_ports(log)
     for slump in slumps.list_ended_slumps():
-        delays += _iter_late_parts(log, slump)
+        yield from _iter_late_parts(log, slump, has_ended=True)
     for slump in slumps.list_open_slumps():
-        delays += (delay._replace(has_ended=False) for delay in _iter_late_parts(log, slump))
+        yield from _iter_late_parts(log, slump, has_ended=False)
     if (length_ns := log.recovery.outage_ns.get("reads", 0)) > log.max_outage_ns:
-        delays.append(Delay("reads failed", log.recovery.start_ns, length_ns, may_start_later=True))
-    return [_add_excuse(log, delay) for delay in delays]
-
-
-def evaluate_recovery_times(log: RunLog, slumps: SlumpDetector) -> Iterator[PassCriterion]:
-    """A store that was late on a busy machine is not to blame, but has not earned a pass."""
-    if excused := [delay for delay in list_late_recoveries(log, slumps) if delay.excuse]:
-        delay = max(excused, key=lambda each: each.length_ns)
-        required, advice = (
-            f"at most {log.max_outage_ns / SECOND:.3g} s",
-            f"{delay.excuse}: run again when it is less busy",
-        )
-        yield PassCriterion("recovery in time", required, f"that {delay.describe()}", met=False, advice=advice)
+        yield _make_delay(log, "reads failed", (log.recovery.start_ns, log.recovery.start_ns + length_ns))
 
 
 def has_recovered_late(log: RunLog, slumps: SlumpDetector) -> bool:
     """Also true if some slump or stuck key has not ended."""
     has_slump = any(slump.goes_on for slump in slumps.list_open_slumps())
-    return has_slump or bool(slumps.list_stuck_keys() or list_late_recoveries(log, slumps))
+    return has_slump or bool(slumps.list_stuck_keys() or any(check_recoveries(log, slumps)))
 
 
-def _add_excuse(log: RunLog, delay: Delay) -> Delay:
-    if delay.length_ns <= log.max_outage_ns:  # A fault has given up its wait, and `fair_share` has judged the machine.
-        return delay
-    period = delay.start_ns, delay.start_ns + delay.length_ns
-    stall_ns = measure_stall_ns(log, delay.start_ns, NEVER_NS if delay.may_start_later else period[1])
-    if not (excuse := explain_delay(log, *period, log.max_outage_ns, stall_ns)):
-        return delay._replace(doubt=delay.doubt or doubt_delay(log, *period, log.max_outage_ns))
-    # A busy machine slows down only a node that is working. One that sleeps would have been late on any machine.
-    idle_ns = min((measure_idle_ns(log, node, *period) for node in delay.starting_nodes), default=0)
-    if idle_ns > log.max_outage_ns and not stall_ns:
-        return delay._replace(doubt=f"{excuse}, although the store was idle for {idle_ns / SECOND:.0f} s of that time")
-    return delay._replace(excuse=excuse)
+def _make_delay(
+    log: RunLog, subject: str, period: tuple[int, int], nodes: Sequence[str] = (), details: Sequence[str] = ()
+) -> Outage:
+    start_ns, end_ns = period
+    limit = "its adapter allows" if log.recovery.declared_timeout_seconds else "the default timeout is"
+    lines = [
+        f"{subject} for at least {(end_ns - start_ns) / SECOND:.1f} s, from {start_ns / SECOND:.1f} s on",
+        *details,
+        f"{limit} {log.max_outage_ns / SECOND:.3g} s; {ADVICE_RECOVERY_TIMEOUT}",
+    ]
+    node = nodes[0] if len(nodes) == 1 else ""
+    finding = Finding(
+        Outcome.VIOLATION, Check.LIVENESS, SLOW_RULE, node=node, evidence="\n".join(lines), window_ns=period
+    )
+    return Outage(finding, Extent.READS, *period, start_ns, log.max_outage_ns, has_ended=True, nodes=tuple(nodes))
 
 
 def _iter_fault_recoveries(log: RunLog) -> Iterator[FaultRecovery]:
@@ -143,46 +116,58 @@ def _iter_fault_recoveries(log: RunLog) -> Iterator[FaultRecovery]:
         heal = heals.get(end.fault, end)
         is_late = end.phase == FaultPhase.HEAL_CONFIRMED and end.at - heal.at > log.max_outage_ns
         if is_late or end.phase == FaultPhase.HEAL_UNCONFIRMED:
-            since_ns, until_ns = find_longest_calm(log, heal.at, end.at, end.fault)
-            calm_ns, waited_ns = until_ns - since_ns, end.at - heal.at
-            fair_share = discount_machine(log, heal.at, end.at, calm_ns) / max(1, waited_ns)
-            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, since_ns, calm_ns, fair_share)
+            calm = find_longest_calm(log, heal.at, end.at, end.fault)
+            yield FaultRecovery(log.fault_by_id(end.fault), heal, end, calm)
 
 
-def _iter_late_ports(log: RunLog) -> Iterator[Delay]:
+def _iter_late_ports(log: RunLog) -> Iterator[Outage]:
     for recovery in _iter_fault_recoveries(log):
-        nodes = recovery.end.resolved.get("nodes", ())
-        has_given_up = recovery.end.phase == FaultPhase.HEAL_UNCONFIRMED and recovery.fair_share > MIN_FAIR_SHARE
-        is_late = has_given_up or recovery.calm_ns > log.max_outage_ns
-        if is_late and recovery.awaits_ports and find_corrupted_nodes(log, recovery.end.at).isdisjoint(nodes):
-            node = nodes[0] if len(nodes) == 1 else ""
-            subject = f"after {recovery.fault.id}, {node or 'a node'} accepted no connection"
-            has_ended = recovery.end.phase == FaultPhase.HEAL_CONFIRMED
-            yield Delay(subject, recovery.calm_start_ns, recovery.calm_ns, node, tuple(nodes), has_ended=has_ended)
+        nodes, has_ended = recovery.end.resolved.get("nodes", ()), recovery.end.phase == FaultPhase.HEAL_CONFIRMED
+        allowed_ns = min(log.max_outage_ns, NEVER_NS if has_ended else round(MIN_CALM_SHARE * recovery.waited_ns))
+        if recovery.awaits_ports and recovery.calm_ns > allowed_ns:
+            subject = f"after {recovery.fault.id}, {nodes[0] if len(nodes) == 1 else 'a node'} accepted no connection"
+            delay = _make_delay(log, subject, recovery.calm, nodes)
+            yield replace(delay, extent=Extent.PORT, allowed_ns=allowed_ns, has_ended=has_ended)
 
 
-def _iter_late_parts(log: RunLog, slump: Slump) -> Iterator[Delay]:
-    """Judges each calm period of a slump by itself. A stray failure near the end does not prolong it."""
+def _iter_late_parts(log: RunLog, slump: Slump, *, has_ended: bool) -> Iterator[Outage]:
+    """Judges each calm period of a slump by itself."""
     operations, node = slump.service.operations, slump.service.node
     for index, (period, group) in enumerate(groupby(slump.replies, key=lambda reply: reply.period)):
-        replies = list(group)
+        assert period
+        replies = sorted(group, key=lambda reply: reply.invoked_ns)
         has_answered_first = index == 0 and slump.last_answer_ns >= period.start_ns
         # If the store had served in this period, the outage began with its first failure, and not with the heal.
-        start_ns = max(period.restart_ns, replies[0].invoked_ns if has_answered_first else 0)
-        late = [reply for reply in replies if reply.invoked_ns > start_ns + log.max_outage_ns]
-        while late and late[-1].error is None:
-            late.pop()
-        if not late or is_slowness(late):  # No guarantee limits latency.
+        first_ns = next((reply.invoked_ns for reply in replies if reply.error is not None), 0)
+        find_late = partial(_find_late_time, log, slump, max(period.restart_ns, first_ns if has_answered_first else 0))
+        if not (late := find_late(replies)):
             continue
-        # Without any answer in between, the early failures are evidence too.
-        outage = [reply for reply in replies if reply.invoked_ns <= late[-1].invoked_ns]
-        judged, chance = (late, CHANCE) if Share.of(outage).answered else (outage, SUSPICIOUS_CHANCE)
-        share = Share.of(judged)
-        max_share = MAX_SHARE_UNDER_CONTENTION if may_be_conflicts(judged) else MAX_SHARE_IN_OUTAGE
-        if share.fraction < max_share * slump.usual.fraction and share.is_below(slump.usual, chance):
-            subject = f"{operations} failed at {node}" if node else f"{operations} failed"
-            details = [describe_most_frequent_error(reply.error for reply in late)]
-            if replies[-1].error and period.end_ns < NEVER_NS:
-                details.append("it had not ended when the next fault began, so that may be what ended it")
-            length_ns, doubt = late[-1].invoked_ns - start_ns, slump.find_doubt(judged, chance)
-            yield Delay(subject, start_ns, length_ns, node, details=tuple(details), doubt=doubt)
+        shown = [reply for reply in replies if late[0] <= reply.invoked_ns <= late[1]]
+        details = [describe_most_frequent_error(shown)]
+        if replies[-1].error and period.end_ns < NEVER_NS:
+            details.append("it had not ended when the next fault began, so that may be what ended it")
+        subject = f"{operations} failed at {node}" if node else f"{operations} failed"
+        yield replace(
+            _make_delay(log, subject, late, [node] if node else [], details),
+            extent=Extent.SERVICE,
+            has_ended=has_ended,
+            replies=shown,
+            is_shown_by=lambda rest, find_late=find_late: bool(find_late(rest)),  # type: ignore[misc]
+            slump=slump,
+        )
+
+
+def _find_late_time(log: RunLog, slump: Slump, start_ns: int, replies: Sequence[Reply]) -> tuple[int, int] | None:
+    """Returns for how long too few requests were answered, or else none was. A stray failure does not prolong that."""
+    late = [reply for reply in replies if reply.invoked_ns > start_ns + log.max_outage_ns]
+    while late and late[-1].error is None:
+        late.pop()
+    share = Share.of(late)
+    max_share = MAX_SHARE_UNDER_CONTENTION if may_be_conflicts(late) else MAX_SHARE_IN_OUTAGE
+    if late and share.fraction < max_share * slump.usual.fraction and share.is_below(slump.usual):
+        return start_ns, late[-1].invoked_ns
+    gap = find_longest_gap(replies, start_ns)
+    # Without any answer in between, few failures are evidence too.
+    has_all = gap.failure_count == sum(reply.error is not None for reply in replies)
+    is_outage = has_all and Share(0, gap.failure_count).is_below(slump.usual, SUSPICIOUS_CHANCE)
+    return (gap.start_ns, gap.end_ns) if gap.length_ns > log.max_outage_ns and (is_outage or gap.is_hang) else None

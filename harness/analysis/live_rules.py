@@ -3,15 +3,15 @@
 They decide only how a run continues. Its verdict comes later, from the recorded facts alone.
 """
 
-from splitbrain.harness.analysis.failed_starts import list_failed_starts, should_abandon
 from splitbrain.harness.analysis.late_recoveries import has_recovered_late
-from splitbrain.harness.analysis.node_exits import NodeExits
 from splitbrain.harness.analysis.pass_criteria import (
     PassCriterion,
     check_enough_ops_succeeded_before_faults,
     find_criteria_needing_longer_run,
     has_missing_aimed_fault,
 )
+from splitbrain.harness.analysis.review.failed_starts import list_failed_starts, should_abandon
+from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.analysis.slumps import Slump, SlumpDetector
 
 __all__ = [

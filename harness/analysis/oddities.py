@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from splitbrain.harness.analysis.slump_causes import MIN_FAILED_UPDATES
-from splitbrain.harness.analysis.slumps import Share, SlumpDetector
+from splitbrain.harness.analysis.service import ServiceLog
+from splitbrain.harness.analysis.slumps import MIN_FAILED_UPDATES, Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import find_write_fault_ids
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.faults.storage.write_faults import LATER_WRITES_TIMEOUT_SECONDS
-from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
 from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.client_errors import list_most_frequent_errors
 from splitbrain.harness.record.run_log import RunLog
@@ -25,7 +24,7 @@ def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
     yield from _describe_failing_operations(log)
     yield from _describe_unjudged_slumps(slumps)
     yield from _describe_unreadable_responses(log)
-    yield from _describe_silence_after_write_errors(log)
+    yield from _describe_silence_after_write_errors(log, slumps.service)
     for step in log.faults.steps:
         if overdue := step.evidence.get("sigkill"):
             yield f"{overdue}, and was killed ({step.fault})"
@@ -69,7 +68,7 @@ def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:
         )
 
 
-def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
+def _describe_silence_after_write_errors(log: RunLog, service: ServiceLog) -> Iterator[str]:
     """A write fault ends by killing its nodes, which would also end a deadlock.
 
     It reports its effect after waiting for later writes, when the disk works again. A node may refuse requests in that
@@ -80,9 +79,8 @@ def _describe_silence_after_write_errors(log: RunLog) -> Iterator[str]:
         if step.phase != FaultPhase.TOOK_EFFECT or step.fault not in fault_ids:
             continue
         since_ns = step.at - round(LATER_WRITES_TIMEOUT_SECONDS * SECOND)
-        events = [event for event in log.history if event["type"] != "invoke" and since_ns <= event["t"] <= step.at]
+        replies = [reply for reply in service.replies if since_ns <= reply.completed_ns <= step.at]
         for node in step.resolved.get("nodes", ()):
-            errors = [each["error"] for event in events for each in event.get("attempts", ()) if each["node"] == node]
-            has_answered = any(event["type"] == "ok" and event.get("node") == node for event in events)
-            if not has_answered and len(errors) >= MIN_SILENT_REQUESTS and all(map(TIMEOUT_ERROR.search, errors)):
+            own = [each for reply in replies for each in reply.attempts or [reply] if each.node == node]
+            if len(own) >= MIN_SILENT_REQUESTS and all(each.is_timeout for each in own):
                 yield f"{node} answered no request after a failed write, until {step.fault} killed it; it may have hung"

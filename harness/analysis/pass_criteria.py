@@ -31,6 +31,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -39,7 +40,6 @@ from splitbrain.harness.analysis.custom_fault_outcomes import (
     find_interrupted_custom_faults,
 )
 from splitbrain.harness.analysis.missed_places import explain_missed_places
-from splitbrain.harness.analysis.slowdowns import explain_delay, explain_timeouts, has_stalled
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
@@ -98,6 +98,16 @@ OperationKind = tuple[str, str]
 """A kind of operation, as (workload name, operation name), such as ("register", "read")."""
 
 
+class Suspicion(NamedTuple):
+    """See the fields of `PassCriterion`."""
+
+    failure: str = ""
+    slow_ns: tuple[int, int] | None = None
+
+
+NO_SUSPICION = Suspicion()
+
+
 class PassCriterion(msgspec.Struct, frozen=True):
     """A condition that a run must meet to pass, such as enough successful reads, and whether the run has met it."""
 
@@ -107,6 +117,7 @@ class PassCriterion(msgspec.Struct, frozen=True):
     met: bool
     advice: str = ""  # The user sees this advice if the criterion was not met.
     failure: str = ""  # the rule of liveness, if the store may be why the criterion was not met
+    slow_ns: tuple[int, int] | None = None  # the time in which the store was too slow, if that is its failure
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
@@ -188,8 +199,10 @@ def check_enough_ops_succeeded_before_faults(log: RunLog) -> list[PassCriterion]
     return [criterion for criterion in _baseline_load_criteria(log) if not criterion.met]
 
 
-def _minimum_count_criterion(name: str, minimum: int, count: int, advice: str = "", failure: str = "") -> PassCriterion:
-    return PassCriterion(name, f"at least {minimum}", str(count), count >= minimum, advice, failure)
+def _minimum_count_criterion(
+    name: str, minimum: int, count: int, advice: str = "", suspicion: Suspicion = NO_SUSPICION
+) -> PassCriterion:
+    return PassCriterion(name, f"at least {minimum}", str(count), count >= minimum, advice, *suspicion)
 
 
 # --- Criteria for faults ---
@@ -337,8 +350,8 @@ def _workload_success_criteria(log: RunLog) -> Iterator[PassCriterion]:
     successes = Counter(workload for _, workload, _, type_ in log.operations.completions if type_ == "ok")
     for workload in dict.fromkeys(workload for workload, _ in log.operation_kinds):
         failed = [op for op in log.operations.failed if op.workload == workload] if not successes[workload] else []
-        failure = _suspect_refusals(log, failed, len(failed))
-        yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload], failure=failure)
+        suspicion = _suspect_refusals("load", failed, len(failed))
+        yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload], "", suspicion)
 
 
 def _load_criteria(log: RunLog) -> list[PassCriterion]:
@@ -353,13 +366,13 @@ def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
     successes = _count_successes(log, BEFORE_RUN_NS, log.times.baseline_end_ns)
     criteria = []
     for kind in log.operation_kinds:
-        advice = failure = ""
+        advice, suspicion = "", NO_SUSPICION
         if successes[kind] < MIN_SUCCESSES_PER_KIND:
             advice = _advise_on_load(log, kind, BEFORE_RUN_NS, log.times.baseline_end_ns)
             failed = _list_failures(log, kind, BEFORE_RUN_NS, log.times.baseline_end_ns)
-            failure = _suspect_refusals(log, failed, successes[kind] + len(failed))
+            suspicion = _suspect_refusals("load", failed, successes[kind] + len(failed))
         name = f"{_format_operation_kind(kind)} operations answered before the faults"
-        criteria.append(_minimum_count_criterion(name, MIN_SUCCESSES_PER_KIND, successes[kind], advice, failure))
+        criteria.append(_minimum_count_criterion(name, MIN_SUCCESSES_PER_KIND, successes[kind], advice, suspicion))
     return criteria
 
 
@@ -407,9 +420,9 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
         else:
             advice = _advise_on_load(log, kind, start_ns, log.times.faults_end_ns)
         failed = _list_needless_failures(log, kind, start_ns, planned_end_ns) if is_frequent and count < minimum else []
-        failure = _suspect_refusals(log, failed, count + len(failed)) and "under-faults"
+        suspicion = _suspect_refusals("under-faults", failed, count + len(failed))
         name = f"{_format_operation_kind(kind)} operations answered under faults"
-        yield _minimum_count_criterion(name, minimum, count, advice, failure), is_frequent
+        yield _minimum_count_criterion(name, minimum, count, advice, suspicion), is_frequent
 
 
 def _find_start_of_faults(log: RunLog) -> int:
@@ -467,12 +480,12 @@ def _list_needless_failures(log: RunLog, kind: OperationKind, after_ns: int, unt
     return [op for op in failed if not any(start_ns <= op.at_ns <= end_ns for start_ns, end_ns in times)]
 
 
-def _suspect_refusals(log: RunLog, failed: Sequence[FailedOperation], request_count: int) -> str:
-    """Returns the failure if enough requests were sent, but most failed, and not just for a busy machine."""
+def _suspect_refusals(failure: str, failed: Sequence[FailedOperation], request_count: int) -> Suspicion:
+    """Suspects the store if enough requests were sent, but most failed."""
     if len(failed) < MIN_SUCCESSES_PER_KIND or 2 * len(failed) <= request_count:
-        return ""
+        return NO_SUSPICION
     is_slow = 2 * sum(op.timed_out for op in failed) > len(failed)
-    return "" if is_slow and explain_timeouts(log, 0, failed[-1].at_ns) else "load"
+    return Suspicion(failure, (0, failed[-1].at_ns) if is_slow else None)
 
 
 def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> str:
@@ -569,23 +582,18 @@ def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
         )
     else:
         observed_nodes = describe_unread_nodes(log, log.plan.topology.client_nodes) or "all answered"
-    advice = ""
-    if has_stalled(log):
-        advice = f"this machine stalled for {log.machine.worst_stall_ns / SECOND:.0f} s: run again when it is less busy"
     return [
         PassCriterion(
             "final reads after healing",
             f"{max(log.final.read_count, 1)} answered",
             observed_keys,
             met=has_final_reads and not log.final.unread_keys,
-            advice=advice,
         ),
         PassCriterion(
             "final reads at every node",
             "1 of each workload answered or redirected by each",
             observed_nodes,
             met=has_final_reads and not log.final.unresponsive_nodes,
-            advice=advice,
         ),
     ]
 
@@ -649,7 +657,7 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     name = "elections after kills of the leader"
     return [
         PassCriterion(
-            name, f"at least {minimum}", observed, election_count >= minimum, advice, _suspect_failover(log, kills)
+            name, f"at least {minimum}", observed, election_count >= minimum, advice, *_suspect_failover(log, kills)
         )
     ]
 
@@ -699,17 +707,16 @@ def _failover_criteria(log: RunLog) -> list[PassCriterion]:
         " if its leader never changes, remove `is_leader` from its adapter"
     )
     observed = f"{count} of {len(absences)} that were"
-    return [PassCriterion(name, "at least 1", observed, count > 0, advice, _suspect_failover(log, log.schedule))]
+    return [PassCriterion(name, "at least 1", observed, count > 0, advice, *_suspect_failover(log, log.schedule))]
 
 
-def _suspect_failover(log: RunLog, faults: Iterable[Fault]) -> str:
-    """Returns the failure if one of the faults has kept the leader away long enough, and nobody has replaced it."""
-    allowed_ns = round(ELECTION_GRACE_NS * log.time_scale)
+def _suspect_failover(log: RunLog, faults: Iterable[Fault]) -> Suspicion:
+    """Suspects the store if one of the faults has kept the leader away long enough, and nobody has replaced it."""
+    allowed_ns, absences = round(ELECTION_GRACE_NS * log.time_scale), []
     for fault in faults:
         absence, heal = find_leader_isolation_period(fault, log), log.steps_by_phase(fault.id).get(FaultPhase.HEALED)
         if absence is None or absence.replaced_at_ns is not None or heal is None:
             continue
-        had_time = measure_calm_ns(log, absence.start_ns, heal.at, without_fault=fault.id) > allowed_ns
-        if had_time and not explain_delay(log, absence.start_ns, heal.at, allowed_ns):
-            return "failover"
-    return ""
+        if measure_calm_ns(log, absence.start_ns, heal.at, without_fault=fault.id) > allowed_ns:
+            absences.append((absence.start_ns, heal.at))
+    return Suspicion("failover", max(absences, key=lambda each: each[1] - each[0])) if absences else NO_SUSPICION

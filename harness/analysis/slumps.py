@@ -2,7 +2,7 @@
 
 A single success does not show that a store has recovered, and a single failure does not show that it is broken. Stores
 also differ in what they refuse while they are healthy. So each is measured against its own earlier share of answers
-(`harness/record/answers.py`).
+(`service.py`).
 
 A *service* is one kind of operation, or the reads or the updates at one node. Only its requests in calm periods count.
 A *slump* begins with a request that gets no answer, and ends once the service answers as it used to. Page's CUSUM test
@@ -32,23 +32,15 @@ chance, while those of other keys succeeded.
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from itertools import filterfalse
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from splitbrain.harness.nodes.error_lines import TIMEOUT_ERROR
-from splitbrain.harness.record.answers import ANSWER_FIELD, Answer, list_proving_updates
-from splitbrain.harness.record.calm_periods import CalmPeriod, list_calm_periods
-from splitbrain.harness.record.client_errors import CAS_REJECTIONS
+from splitbrain.harness.analysis.service import Event, Reply, Service, ServiceLog, find_most_frequent_error
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.stats import fisher_exact_p_value
-from splitbrain.workloads.catalog import WORKLOADS
-
-Event = Mapping[str, Any]
 
 CHANCE = 1e-4  # A run has dozens of services, and a night has hundreds of runs.
 SUSPICIOUS_CHANCE = 1e-2  # enough for a closer look
@@ -57,41 +49,11 @@ MAX_USUAL_SHARE = 0.98  # The nearer to 1, the more answers it would take to mak
 # A long outage must not take as long to make up for. Where answers and failures alternate, it takes more to tell.
 MAX_OUTAGE_SCORE = 3.3
 MAX_SCORE = 15.0
-# All nodes served at the same time once each has answered so many requests, with no refusal in between.
-MIN_JOINT_ANSWERS = 5
+MIN_FAILED_UPDATES = 10  # Fewer failures could be bad luck, such as transactions that conflict.
 MIN_NODE_SHARE = 0.9  # A node that has always refused some requests, such as those for other shards, may refuse all.
 MIN_BASELINE = 20  # requests before the first fault
 # A run sleeps between its events, so the processor's caches are cold for each. In batches, they cost a third as much.
 BATCH_EVENTS = 64
-
-
-class Service(NamedTuple):
-    is_read: bool
-    workload: str = ""  # and `f`, for a kind of operation
-    f: str = ""
-    node: str = ""
-
-    @property
-    def kind(self) -> str:
-        """Such as "write" or "txn reads"; at a node, "reads" or "updates"."""
-        operations = "reads" if self.is_read else "updates"
-        return f"txn {operations}" if self.f == "txn" else self.f or operations
-
-    @property
-    def operations(self) -> str:
-        return self.kind if self.node else f"{self.workload} {self.kind} operations"
-
-
-class Reply(NamedTuple):
-    invoked_ns: int
-    period: CalmPeriod
-    node: str  # of the last attempt
-    error: str | None  # None for an answer
-    may_be_conflict: bool = False
-
-    @property
-    def is_timeout(self) -> bool:
-        return bool(TIMEOUT_ERROR.search(self.error or ""))
 
 
 class Share(NamedTuple):
@@ -138,18 +100,10 @@ class Slump:
         """False after an outage whose end only lacks some more answers."""
         return (self.is_mixed or self.replies[-1].error is not None) and self.is_beyond_chance
 
-    def find_doubt(self, replies: Sequence[Reply], chance: float = CHANCE) -> str | None:
-        """Returns why the failures among these of its replies may be normal for this store."""
-        if may_be_conflicts(replies):
-            return "the rejections may be conflicts; the adapter can mark those with RolledBack or CasMismatch"
-        if self.usual != self.seen and not Share.of(replies).is_below(self.seen, chance):
-            return "the faults began too early to show how many requests it usually answers"
-        return None
-
-    def without(self, is_explained: Callable[[Reply], bool]) -> Slump:
-        """Returns what would be open of this slump without some of its replies. That may have none."""
+    def replay(self, replies: Iterable[Reply]) -> Slump:
+        """Returns what would be open of this slump with only these of its replies. That may have none."""
         rest = Slump(self.service, self.usual, self.seen, self.last_answer_ns)
-        for reply in filterfalse(is_explained, self.replies):
+        for reply in replies:
             rest.add(reply)
             if rest.score <= 0:
                 rest = Slump(self.service, self.usual, self.seen, reply.invoked_ns)
@@ -157,7 +111,8 @@ class Slump:
 
     def add(self, reply: Reply) -> None:
         previous = self.replies[-1] if self.replies else reply
-        if previous.period.start_ns == reply.period.start_ns and previous.error is None and reply.error is not None:
+        is_same_period = previous.period and reply.period and previous.period.start_ns == reply.period.start_ns
+        if is_same_period and previous.error is None and reply.error is not None:
             self.is_mixed = True
         self.replies.append(reply)
         # Laplace's rule of succession: a few requests, or none, give a share near one half.
@@ -177,23 +132,18 @@ class KeyStreak:
     has_worked: bool
     before: Share  # of all updates of its workload, up to its first failure
     others: Share = field(default_factory=Share)  # of the workload's other updates since, up to its last failure
-    failures: list[tuple[int, str]] = field(default_factory=list)  # (invoked_ns, error)
+    failures: list[Reply] = field(default_factory=list)
 
     @property
     def is_stuck(self) -> bool:
         return Share(0, len(self.failures)).is_below(self.others, SUSPICIOUS_CHANCE)
 
 
-class _Attempt(NamedTuple):
-    node: str
-    error: str | None  # None if the node has answered
-    may_be_conflict: bool
-
-
 class SlumpDetector:
     """Takes the events of a history in order: while a run is going on, or afterwards."""
 
     def __init__(self, log: RunLog) -> None:
+        self.service = ServiceLog(log)
         self._log = log
         self._batch: list[Event] = []
         self._ended: list[Slump] = []  # only the long ones
@@ -204,13 +154,6 @@ class SlumpDetector:
         self._answering: set[Service] = set()
         self._possible_conflicts: Counter[Service] = Counter()
         self._last_answers_ns: dict[Service, int] = {}
-        self._invocations: dict[int, Event] = {}
-        self._periods: list[CalmPeriod] = []
-        self._period_starts_ns: list[int] = []
-        self._facts_seen = -1
-        self._peers = {node: role.nodes for role in log.plan.topology.roles for node in role.nodes}
-        self._joint_answers: dict[tuple[bool, tuple[str, ...]], Counter[str]] = defaultdict(Counter)
-        self._jointly_served: set[Service] = set()
         self._updates: dict[str, Share] = defaultdict(Share)  # by workload
         self._updated_keys: set[tuple[str, str]] = set()
         self._streaks: dict[tuple[str, str], KeyStreak] = {}
@@ -243,34 +186,22 @@ class SlumpDetector:
     def _take_batch(self) -> None:
         batch, self._batch = self._batch, []
         for event in batch:
-            self._take_event(event)
+            if reply := self.service.add(event):
+                self._follow(reply)
 
-    def _take_event(self, event: Event) -> None:
-        if event["type"] == "invoke":
-            self._invocations[event["process"]] = event
-            return
-        if (invocation := self._invocations.pop(event["process"], None)) is None:
-            return
-        attempts, error = _list_attempts(event), _find_error(event)
-        has_failed_attempt = error is not None or len(attempts) > 1
-        by_node = {attempt.node: attempt for attempt in attempts}
-        if has_failed_attempt and not find_corrupted_nodes(self._log, event["t"]).isdisjoint(by_node):
-            return  # A node with damaged files need not serve.
-        workload, f = WORKLOADS[event["workload"]], event["f"]
-        is_read = workload.is_read(f, invocation["value"])
-        keys = []
-        if not is_read and f in list_proving_updates(workload):
-            keys = [key for step, key, _ in invocation["value"] if step != "r"] if f == "txn" else [event["key"]]
-            for key in dict.fromkeys(keys):
-                self._add_update(workload.name, key, invocation["t"], error, is_ok=event["type"] == "ok")
-        if invocation.get("final") and (not keys or self._is_stuck(workload.name, keys[0])):
-            return  # Final reads and stuck keys have their own rules.
-        self._count_joint_answers(event, attempts, is_read=is_read)
-        if period := self._find_period(invocation["t"], event["t"]):
-            last = attempts[-1]._replace(error=error)
-            self._add(Service(is_read, workload.name, f), Reply(invocation["t"], period, *last))
-            for node, attempt in by_node.items():
-                self._add(Service(is_read, node=node), Reply(invocation["t"], period, *attempt))
+    def _follow(self, reply: Reply) -> None:
+        kind, at_nodes = reply.kind, reply.at_nodes
+        if reply.attempts and find_corrupted_nodes(self._log, reply.completed_ns) & {each.node for each in at_nodes}:
+            return  # For that node, the fault is still in force.
+        keys = reply.keys if kind.proves_updates else ()
+        for key in keys:
+            self._add_update(key, reply)
+        if reply.is_final and (not keys or self._is_stuck(kind.workload, keys[0])):
+            return  # Final reads and stuck keys have their own checks.
+        if reply.period:
+            self._add(kind, reply, is_baseline=not reply.period.start_ns)
+            for each in at_nodes:
+                self._add(Service(kind.is_read, node=each.node), each, is_baseline=not reply.period.start_ns)
 
     def _has_worked(self, slump: Slump) -> bool:
         """A node may refuse for good, as a follower does, unless all nodes of its role once served at the same time."""
@@ -278,13 +209,13 @@ class SlumpDetector:
         if not service.node:
             return service in self._answering
         handled_count = seen.answered + self._possible_conflicts[service]
-        return service in self._jointly_served and handled_count >= MIN_NODE_SHARE * max(1, seen.total)
+        return self.service.has_served_jointly(service) and handled_count >= MIN_NODE_SHARE * max(1, seen.total)
 
     def _is_stuck(self, workload: str, key: str) -> bool:
         return (workload, key) in self._streaks and self._streaks[workload, key].is_stuck
 
-    def _add(self, service: Service, reply: Reply) -> None:
-        if reply.period.start_ns == 0:
+    def _add(self, service: Service, reply: Reply, *, is_baseline: bool) -> None:
+        if is_baseline:
             baseline = self._baselines[service]
             self._baselines[service] = Share(baseline.answered + (reply.error is None), baseline.total + 1)
         if reply.error is None:
@@ -298,7 +229,7 @@ class SlumpDetector:
         if slump is None:
             seen = Share(self._answered[service], self._answered[service] + self._failed[service])
             slump = self._open[service] = Slump(service, seen, seen, self._last_answers_ns.get(service, -1))
-        if reply.period.start_ns > 0 and not self._knows_usual_share(slump):
+        if not is_baseline and not self._knows_usual_share(slump):
             slump.usual = PRESUMED_SHARE
         slump.add(reply)
         if slump.score > 0:
@@ -327,7 +258,8 @@ class SlumpDetector:
             or baseline.is_below(PRESUMED_SHARE, SUSPICIOUS_CHANCE)
         )
 
-    def _add_update(self, workload: str, key: str, invoked_ns: int, error: str | None, *, is_ok: bool) -> None:
+    def _add_update(self, key: str, reply: Reply) -> None:
+        workload, is_ok, error = reply.kind.workload, reply.is_ok, reply.error
         before = self._updates[workload]
         self._updates[workload] = after = Share(before.answered + is_ok, before.total + (is_ok or error is not None))
         if is_ok:
@@ -337,62 +269,14 @@ class SlumpDetector:
             if (streak := self._streaks.get((workload, key))) is None:
                 has_worked = (workload, key) in self._updated_keys
                 streak = self._streaks[workload, key] = KeyStreak(workload, key, has_worked, before)
-            streak.failures.append((invoked_ns, error))
+            streak.failures.append(reply)
             other_count = after.total - streak.before.total - len(streak.failures)
             streak.others = Share(after.answered - streak.before.answered, other_count)
-
-    def _count_joint_answers(self, event: Event, attempts: Sequence[_Attempt], *, is_read: bool) -> None:
-        """Notes when all nodes of a role have served at the same time.
-
-        That each has served at some time would not do: the nodes of a store with standbys take turns as the leader.
-        """
-        for index, (node, error, _) in enumerate(attempts):
-            nodes = self._peers.get(node, ())
-            if len(nodes) < 2 or Service(is_read, node=node) in self._jointly_served:
-                continue
-            counts = self._joint_answers[is_read, nodes]
-            if error is not None or index < len(attempts) - 1:
-                counts.clear()
-            elif event["type"] == "ok":
-                counts[node] += 1
-                if all(counts[each] >= MIN_JOINT_ANSWERS for each in nodes):
-                    self._jointly_served.update(Service(is_read, node=each) for each in nodes)
-
-    def _find_period(self, invoked_ns: int, completed_ns: int) -> CalmPeriod | None:
-        """Returns None unless the whole request lies in one calm period. Otherwise a fault may have failed it."""
-        if (fact_count := len(self._log.faults.steps) + len(self._log.nodes.recorded_exits)) != self._facts_seen:
-            self._facts_seen, self._periods = fact_count, list_calm_periods(self._log)
-            self._period_starts_ns = [period.start_ns for period in self._periods]
-        index = bisect_right(self._period_starts_ns, invoked_ns) - 1
-        return self._periods[index] if index >= 0 and completed_ns <= self._periods[index].end_ns else None
-
-
-def is_slowness(replies: Sequence[Reply]) -> bool:
-    """Returns whether some of these requests were answered, and most of the others timed out."""
-    share = Share.of(replies)
-    return share.answered > 0 and 2 * sum(reply.is_timeout for reply in replies) > share.total - share.answered
 
 
 def may_be_conflicts(replies: Sequence[Reply]) -> bool:
     return 2 * sum(reply.may_be_conflict for reply in replies) > sum(reply.error is not None for reply in replies)
 
 
-def describe_most_frequent_error(errors: Iterable[str | None]) -> str:
-    return f"the most frequent error: {Counter(error for error in errors if error is not None).most_common(1)[0][0]}"
-
-
-def _find_error(completion: Event) -> str | None:
-    if completion["type"] == "ok":
-        return None
-    code = str(completion.get("error", [""])[0])
-    attempts = completion.get("attempts") or [{}]
-    return None if code in CAS_REJECTIONS or attempts[-1].get(ANSWER_FIELD) == Answer.REJECTION else code
-
-
-def _list_attempts(completion: Event) -> list[_Attempt]:
-    attempts = []
-    for each in completion.get("attempts", ()):
-        may_be_conflict = each.get(ANSWER_FIELD) == Answer.POSSIBLE_CONFLICT
-        is_answer = (ANSWER_FIELD in each and not may_be_conflict) or each["error"] in CAS_REJECTIONS
-        attempts.append(_Attempt(each["node"], None if is_answer else each["error"] or None, may_be_conflict))
-    return attempts or [_Attempt(completion.get("node", ""), None, may_be_conflict=False)]
+def describe_most_frequent_error(replies: Iterable[Reply]) -> str:
+    return f"the most frequent error: {find_most_frequent_error(replies)}"

@@ -11,7 +11,7 @@ from bisect import bisect
 from functools import cached_property
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.node_exits import NodeExits
+from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.diagnosis.node_roles import (
     DEPOSED_LEADER,
     FOLLOWER,

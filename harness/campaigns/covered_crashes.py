@@ -24,6 +24,7 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import TargetSighting
 from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
 from splitbrain.harness.diagnosis.signatures import BUILD, drop_offsets, has_message, parse_signature
+from splitbrain.harness.outcome import Check
 
 MAX_NAMED_CRASHES = 3
 
@@ -35,7 +36,8 @@ def add_covered_crashes(
     covered: dict[KnownFailure, list[TargetSighting]] = {}
     for group in (*groups, *(group for campaign in earlier for group in campaign.groups)):
         for sighting in group.sightings:
-            for entry in sighting.find_entries(known) if sighting.failure.former_signatures else ():
+            was_renamed = sighting.failure.former_signatures or sighting.failure.signature_in_1_3
+            for entry in sighting.find_entries(known) if was_renamed else ():
                 covered.setdefault(entry, []).append(sighting)
     result = []
     for group in groups:
@@ -53,17 +55,20 @@ def add_covered_crashes(
 def _warn_of_several(entry: KnownFailure, seen: Sequence[TargetSighting]) -> str | None:
     names = list(dict.fromkeys(f'"{parse_signature(each.failure.signature).error or "no message"}"' for each in seen))
     if entry.knows_sites:  # Offsets tell crashes apart only within one build.
-        split: set[str] = set()  # today's names of what release 1.2 called one crash
+        split: set[str] = set()  # today's names of what an earlier release called one failure
         if entry.effective_format is MarkFormat.CRASH_SITES and has_message(entry.signature):
             renamed = (each.failure.signature for each in seen if each.failure.signature_in_1_2)
             split = {f'"{drop_offsets(parse_signature(signature).error)}"' for signature in renamed}
+        if any(each.failure.signature_in_1_3 == entry.signature for each in seen):
+            split = set(names)
         builds = (build for each in seen for build in BUILD.findall(each.failure.signature))
         by_build = ([name for name in names if build in name] for build in dict.fromkeys(builds))
         names = max([sorted(split), *by_build], key=len)
     if len(names) < 2:
         return None
+    kind = "outages" if parse_signature(entry.signature).rule == Check.LIVENESS else "crashes"
     return (
-        f'the mark "{entry.signature}" has covered {len(names)} different crashes ({_join_first(names)});'
+        f'the mark "{entry.signature}" has covered {len(names)} different {kind} ({_join_first(names)});'
         " remove its entry, and mark each of them"
     )
 

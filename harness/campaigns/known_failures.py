@@ -193,11 +193,11 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict
         own, is_fixed = Failure(name, conditions, is_unexplained=self.unexplained), self.status == TriageStatus.FIXED
         if self.knows_sites:
             former = seen.signature_in_1_2 if self.effective_format is MarkFormat.CRASH_SITES else ""
-            signatures = filter(None, (seen.signature, former))
+            signatures = filter(None, (seen.signature, seen.signature_in_1_3, former))
             return [match_accepted(own, replace(seen, signature=each), is_fixed=is_fixed) for each in signatures]
         names = {
             each
-            for signature in filter(None, (seen.signature, seen.signature_in_1_2))
+            for signature in filter(None, (seen.signature, seen.signature_in_1_3, seen.signature_in_1_2))
             for each in list_names_to_match(
                 self.effective_format, name, signature, seen.former_signatures, is_fixed=is_fixed
             )

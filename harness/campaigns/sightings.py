@@ -86,7 +86,8 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
             dict.fromkeys(self.prefix + name for each in named for name in each.former_signatures)
         )
         in_1_2 = next((self.prefix + each.signature_in_1_2 for each in named if each.signature_in_1_2), "")
-        failure = Failure(self.prefix + signature, seen, former_signatures, is_unexplained, in_1_2)
+        in_1_3 = next((self.prefix + each.signature_in_1_3 for each in named if each.signature_in_1_3), "")
+        failure = Failure(self.prefix + signature, seen, former_signatures, is_unexplained, in_1_2, in_1_3)
         return TargetSighting(self, failure, is_observed=conditions is not None)
 
     def find_sighting(
@@ -121,6 +122,7 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
                 signature=self.target.prefix + self.earlier_name,
                 former_signatures=(),
                 signature_in_1_2="",
+                signature_in_1_3="",
             )
             if any(earlier.signature in entry.signatures for entry in known if not entry.knows_sites):
                 return earlier

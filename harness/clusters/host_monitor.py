@@ -1,37 +1,28 @@
-"""Measures whether the machine is busy, runs short of memory, or stalls, so that no store is blamed for that."""
+"""Measures whether the machine runs short of memory or stalls, so that no store is blamed for that.
+
+A *stall* is a time in which Splitbrain could not run, as when its virtual machine is frozen. Its own work is no stall,
+although that can delay its threads too.
+"""
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from pathlib import Path
 
-from splitbrain.harness.record.subjects import Shortage
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.record.subjects import MIN_STALL_NS, Shortage
+from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-LOAD_FILE = Path("/proc/loadavg")
-INTERVAL_SECONDS = 0.25
-MIN_STALL_NS = 2 * SECOND
+INTERVAL_NS = 250 * MILLISECOND
+MIN_RECORDED_STALL_NS = 10 * MILLISECOND
 MIN_AVAILABLE_KIB = 64 << 10
-
-
-def measure_load() -> float:
-    """Returns the threads for each core that could run right now, apart from the caller; 0 if that is unknown.
-
-    The load average itself lags by a minute. Like it, the count covers the whole host, also from inside a container.
-    """
-    try:
-        runnable = int(LOAD_FILE.read_text().split()[3].partition("/")[0])
-    except (OSError, IndexError, ValueError):
-        return 0.0
-    return round(max(0, runnable - 1) / (os.cpu_count() or 1), 2)
 
 
 class HostMonitor:
     """Samples in a thread of its own, from its creation until `close`."""
 
     def __init__(self, proc: Path = Path("/proc")) -> None:
+        self.stalls: list[tuple[int, int]] = []  # (start, end) on CLOCK_MONOTONIC, also of short ones
         self._proc = proc
         self._shortages: list[tuple[int, Shortage]] = []
         self._oom_kills = self._read_number("vmstat", "oom_kill ")
@@ -46,11 +37,14 @@ class HostMonitor:
         return self._shortages
 
     def _sample_until_closed(self) -> None:
-        is_closed = False
+        is_closed, now_ns, worked_ns = False, time.monotonic_ns(), time.process_time_ns()
         while not is_closed:
-            before_ns = time.monotonic_ns()
-            is_closed = self._closed.wait(INTERVAL_SECONDS)
-            now_ns = time.monotonic_ns()
+            is_closed = self._closed.wait(INTERVAL_NS / SECOND)
+            before_ns, worked_before_ns = now_ns, worked_ns
+            now_ns, worked_ns = time.monotonic_ns(), time.process_time_ns()
+            stall_ns = now_ns - before_ns - INTERVAL_NS - (worked_ns - worked_before_ns)
+            if stall_ns >= MIN_RECORDED_STALL_NS:
+                self.stalls.append((now_ns - stall_ns, now_ns))
             oom_kills, available = (
                 self._read_number("vmstat", "oom_kill "),
                 self._read_number("meminfo", "MemAvailable:"),
@@ -59,7 +53,7 @@ class HostMonitor:
                 self._shortages.append((now_ns, Shortage.OOM_KILL))
             if available is not None and available < MIN_AVAILABLE_KIB:
                 self._shortages.append((now_ns, Shortage.LOW_MEMORY))
-            if now_ns - before_ns > MIN_STALL_NS:
+            if stall_ns >= MIN_STALL_NS:
                 self._shortages.append((now_ns, Shortage.STALL))
             self._oom_kills = oom_kills
 

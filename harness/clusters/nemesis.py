@@ -109,7 +109,7 @@ class Nemesis:
         run_fault = partial(fault_type.real.run, lifecycle, context, targets)
         thread = threading.Thread(
             target=lifecycle.run_and_report_errors,
-            args=(run_fault, INFRASTRUCTURE_ERRORS, format_engine_error, self._on_error),
+            args=(run_fault, self._context.nodes.values(), INFRASTRUCTURE_ERRORS, format_engine_error, self._on_error),
             name=f"fault-{fault.id}",
             daemon=True,
         )

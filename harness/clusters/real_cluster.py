@@ -69,13 +69,14 @@ from splitbrain.harness.nodes.cluster_node import (
     NodeRuntime,
 )
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
-from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.nodes.crashes.exit_reader import attach_crash, read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.output import STDOUT
+from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.stacks.stack_file import WorkerCrash
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
-from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 # The timeout for asking the adapter for a node's command line or environment.
 COMMAND_SECONDS = 10.0
@@ -129,6 +130,7 @@ class RealCluster:
         self.event_latency_ns = EVENT_FILE_LATENCY_NS if adapter.capabilities.events else LEADER_POLL_LATENCY_NS
         self.nodes: dict[str, ClusterNode] = {}
         self.exit_events: list[NodeEvent] = []  # also those that come too early or too late for `poll`
+        self.cpu_waits: list[CpuWait] = []
         self.now = reports.now
         self.poll = reports.poll
         self._reports = reports
@@ -182,6 +184,8 @@ class RealCluster:
     def _start_cluster(self, workers: int, first_start: FirstStart) -> None:
         self.client_processes = self.backend.client_processes = self._start_client_processes(workers)
         self._create_nodes(first_start)
+        for node in self.nodes.values():
+            node.before_restart = self._report_cut_crash
         self._worker_crashes = WorkerCrashMonitor(self.nodes.values(), self._report_worker_crash)
         self._startup = NodeStartup(self.nodes, self.topology, self.adapter.capabilities, self.backend)
         first_start.arm_crash_trap(self.backend.disks)
@@ -207,9 +211,10 @@ class RealCluster:
         if self._must_poll_for_leader:
             self.client_processes.start_polling_nodes(self._possible_leaders)
         self._call_begin()
-        if self.backend.starts_nodes:
-            resource_monitor = ResourceMonitor(self.nodes, self._report_resource_sample)
-            self._cleanup_stack.append(("stopping the resource monitor", resource_monitor.close))
+        resource_monitor = ResourceMonitor(
+            self.nodes, self.client_processes.list_pids(), self.now, self._report_resource_sample, self.cpu_waits.append
+        )
+        self._cleanup_stack.append(("stopping the resource monitor", resource_monitor.close))
 
     def _call_begin(self) -> None:
         started = time.monotonic()
@@ -473,7 +478,9 @@ class RealCluster:
         request = self._request_by_worker[completion.worker]
         if any(has_changed_data(request, attempt) for attempt in completion.attempts):
             self._newest_update_sent_at = max(self._newest_update_sent_at, self._sent_at_by_worker[completion.worker])
-        if any(attempt.succeeded for attempt in completion.attempts):
+        if responder := next((attempt for attempt in completion.attempts if attempt.succeeded), None):
+            if node := self.nodes.get(responder.node):
+                node.has_answered = True
             self.tracer.last_success_at = time.monotonic()
             if is_update(request):
                 self._acknowledged_updates += 1
@@ -497,14 +504,17 @@ class RealCluster:
         """Reports an exit that no fault has caused, and schedules a restart if automatic restarts are enabled."""
         if self._closed.is_set() or self._is_exit_due_to_tracing(node):
             return
-        fields = self._describe_exit(node)
+        at_ns, fields = self.now(), self._describe_exit(node)
         if self._supervisor:
             fields["starts_again"] = True
+        self._report_exit(node, EventKind.PROCESS_EXITED, at_ns, fields)
+        if self._supervisor:
             self._supervisor.schedule_restart(node, has_served=node.has_served)
-        self._report_exit(NodeEvent(node.name, EventKind.PROCESS_EXITED, self.now(), fields))
         self._startup.record_unexpected_exit(node.name, fields["code"])
 
-    def _report_exit(self, event: NodeEvent) -> None:
+    def _report_exit(self, node: ClusterNode, kind: EventKind, at_ns: int, fields: dict[str, Any]) -> None:
+        """Reads the crash in the caller's thread, since that would delay the loop."""
+        event = NodeEvent(node.name, kind, at_ns, attach_crash(fields))
         self.exit_events.append(event)
         self._reports.add(event)
 
@@ -514,10 +524,11 @@ class RealCluster:
             "crashed": node.has_served,
             "fails_fast": self.topology.role_of(node.name).fails_fast,
             "exposed_to": sorted(node.exposed_to),
+            "process": node.output.process,
             "output": [],  # The node's last lines may be those of any process.
             "stack": msgspec.json.decode(msgspec.json.encode(crash.stack)),
         }
-        self._report_exit(NodeEvent(node.name, EventKind.WORKER_CRASHED, self.now(), fields))
+        self._report_exit(node, EventKind.WORKER_CRASHED, self.now(), fields)
 
     def _report_shutdown_crashes(self, nodes: Collection[ClusterNode], since: float) -> None:
         """Correct programs exit with all kinds of statuses after SIGTERM, so only a crash signal or report counts."""
@@ -527,10 +538,26 @@ class RealCluster:
             if not status or exit_signal not in {None, *CRASH_SIGNALS} or self._is_exit_due_to_tracing(node):
                 continue
             node.exited_at = since
-            fields = {**self._describe_exit(node), "exposed_to": sorted(node.exposed_to)}
+            fields = self._describe_exit(node, node.exposed_to)
             crash = read_crash(fields)
             if exit_signal or (crash.source is Source.CRASH_REPORT and crash.kind is not CrashKind.DELIBERATE_EXIT):
-                self._report_exit(NodeEvent(node.name, EventKind.CRASHED_AT_SHUTDOWN, self.now(), fields))
+                self._report_exit(node, EventKind.CRASHED_AT_SHUTDOWN, self.now(), fields)
+        for node in self.nodes.values():
+            self._report_cut_crash(node, shutdown_ns=self.now() - round((time.monotonic() - since) * SECOND))
+
+    def _report_cut_crash(self, node: ClusterNode, shutdown_ns: int = NEVER_NS) -> None:
+        """Reports the last process of a node if it was killed inside its crash handler."""
+        if node.has_crashed() or not (start := node.output.find_crash_start()):
+            return
+        at_ns = start.at_ns or self.now()
+        own = (each for each in self.exit_events if each.node == node.name)
+        if any(each.fields.get("process") == node.output.process and each.at > at_ns - SECOND for each in own):
+            return  # The line is about a worker, or about an exit that has been reported.
+        node.exited_at = time.monotonic() - (self.now() - at_ns) / SECOND
+        fields = self._describe_exit(node, start.exposed_to)
+        fields |= {"code": -start.signal, "was_cut_short": True, "starts_again": True}
+        kind = EventKind.CRASHED_AT_SHUTDOWN if at_ns > shutdown_ns else EventKind.EXITED_IN_FAULT
+        self._report_exit(node, kind, at_ns, fields)
 
     def _is_exit_due_to_tracing(self, node: ClusterNode) -> bool:
         return self.tracer.claim_exit(node.name, is_trap=node.output.has_reported_trap())
@@ -538,23 +565,30 @@ class RealCluster:
     def _report_allowed_exit(self, node: ClusterNode) -> None:
         if self._is_exit_due_to_tracing(node):
             return
-        fields = {**self._describe_exit(node), "starts_again": True, "exposed_to": sorted(node.exposed_to)}
+        at_ns = self.now() - (0 if node.exited_at is None else round((time.monotonic() - node.exited_at) * SECOND))
+        fields = {**self._describe_exit(node, node.exposed_to), "starts_again": True}
         if self._supervisor is None:
             fields["crashed"] = False  # Until the cluster is up, every exit is a failed start.
-        ago_ns = 0 if node.exited_at is None else round((time.monotonic() - node.exited_at) * SECOND)
-        self._report_exit(NodeEvent(node.name, EventKind.EXITED_IN_FAULT, self.now() - ago_ns, fields))
+        self._report_exit(node, EventKind.EXITED_IN_FAULT, at_ns, fields)
 
-    def _describe_exit(self, node: ClusterNode) -> dict[str, Any]:
+    def _describe_exit(self, node: ClusterNode, exposed_to: Collection[str] = ()) -> dict[str, Any]:
+        """A fault that began only after the crash had been announced is not its cause."""
         fails_fast = self.topology.role_of(node.name).fails_fast
         exited_at = node.exited_at or time.monotonic()
-        return {
+        seconds_since_exit = time.monotonic() - exited_at
+        fields: dict[str, Any] = {
             "code": node.runtime.exit_status(),
             "crashed": node.has_served and not fails_fast,
             "fails_fast": fails_fast,
             "has_memory_limit": self.backend.has_memory_limit(node.name),
             "at_start": not node.has_served or exited_at - node.serving_since < STABLE_AFTER_SECONDS,
-            **describe_last_moments(node, time.monotonic() - exited_at),
+            "has_answered": node.has_answered,
+            "exposed_to": sorted(exposed_to),
         }
+        if fields["code"] and (start := node.output.find_crash_start()):
+            fields["exposed_to"] = sorted(set(exposed_to).intersection(start.exposed_to))
+            fields["handler_ns"] = max(0, self.now() - round(seconds_since_exit * SECOND) - (start.at_ns or NEVER_NS))
+        return {**fields, **describe_last_moments(node, seconds_since_exit)}
 
     # --- Shutting down ---
 

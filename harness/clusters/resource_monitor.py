@@ -1,4 +1,4 @@
-"""Samples each node's memory, disk usage and CPU time once a second, from outside the node.
+"""Samples each node's memory, disk usage, CPU time and wait for a processor once a second, from outside the node.
 
 `harness/analysis/` decides whether the usage is excessive.
 """
@@ -8,14 +8,15 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.clusters.host_monitor import measure_load
+from splitbrain.harness.clusters.cpu_waits import CpuWaitMeter
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.memory_limits import resident_bytes
+from splitbrain.harness.record.subjects import CpuWait
 
 SAMPLE_INTERVAL_SECONDS = 1.0
 
@@ -27,31 +28,43 @@ class ResourceSample(msgspec.Struct, frozen=True):
     data_bytes: int
     cpu_seconds: float
     written_bytes: int
-    load: float  # the node's part of `measure_load`; 0 while the machine has a core for each thread
 
 
 class ResourceMonitor:
-    """Runs a thread that samples every running node whose processes are visible from this host."""
+    """Runs a thread that samples the clients, and every running node whose processes are visible from this host."""
 
-    def __init__(self, nodes: Mapping[str, ClusterNode], on_sample: Callable[[str, ResourceSample], None]) -> None:
+    def __init__(
+        self,
+        nodes: Mapping[str, ClusterNode],
+        client_pids: Collection[int],
+        now_ns: Callable[[], int],
+        on_sample: Callable[[str, ResourceSample], None],
+        on_wait: Callable[[CpuWait], None],
+    ) -> None:
         self._nodes = dict(nodes)
+        self._client_pids = client_pids
+        self._now_ns = now_ns
         self._on_sample = on_sample
+        self._on_wait = on_wait
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._sample_until_closed, name="resource-monitor", daemon=True)
         self._thread.start()
 
     def _sample_until_closed(self) -> None:
+        meter, cpu_seconds = CpuWaitMeter(), dict[str, float]()
         while not self._closing.wait(SAMPLE_INTERVAL_SECONDS):
-            is_busy = measure_load() > 1  # A node may have hundreds of threads to look at.
-            for name, node in self._nodes.items():
-                pids = node.runtime.process_ids()
-                if rss_bytes := sum(map(resident_bytes, pids)):
+            pids = {name: node.runtime.process_ids() for name, node in self._nodes.items()}
+            earlier, cpu_seconds = cpu_seconds, {name: sum(map(read_cpu_seconds, own)) for name, own in pids.items()}
+            used_seconds = sum(max(0, seconds - earlier.get(name, 0)) for name, seconds in cpu_seconds.items())
+            if wait := meter.sample(self._now_ns(), {**pids, "": self._client_pids}, used_seconds):
+                self._on_wait(wait)
+            for name, own in pids.items():
+                if rss_bytes := sum(map(resident_bytes, own)):
                     sample = ResourceSample(
                         rss_bytes=rss_bytes,
-                        cpu_seconds=sum(map(read_cpu_seconds, pids)),
-                        written_bytes=sum(map(read_written_bytes, pids)),
-                        data_bytes=folder_size_bytes(node.folder / "data"),
-                        load=round(sum(map(count_runnable_threads, pids)) / (os.cpu_count() or 1), 2) if is_busy else 0,
+                        cpu_seconds=cpu_seconds[name],
+                        written_bytes=sum(map(read_written_bytes, own)),
+                        data_bytes=folder_size_bytes(self._nodes[name].folder / "data"),
                     )
                     self._on_sample(name, sample)
 
@@ -69,15 +82,6 @@ def read_cpu_seconds(pid: int, *, with_reaped_children: bool = False) -> float:
         end = 15 if with_reaped_children else 13
         return sum(map(int, fields_after_name[11:end])) / os.sysconf("SC_CLK_TCK")
     return 0.0
-
-
-def count_runnable_threads(pid: int) -> int:
-    count = 0
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                count += _read_proc_file(pid, f"task/{thread.name}/stat").rpartition(b") ")[2].startswith(b"R")
-    return count
 
 
 def read_written_bytes(pid: int) -> int:

@@ -85,7 +85,8 @@ def _print_reanalysis(folder: Path, *, as_json: bool) -> str:
     verdict, differences = result.current.metadata, result.list_differences()
     outcome, stored_outcome = str(verdict["outcome"]), result.stored.metadata.get("outcome")
     if as_json:
-        current = {key: verdict[key] for key in ("outcome", "findings", "symptoms", "excused_crashes", "caveats")}
+        keys = "outcome", "findings", "symptoms", "excused_crashes", "lowered", "skipped_checks", "caveats"
+        current = {key: verdict[key] for key in keys}
         comparison = {"stored_outcome": stored_outcome, "differences": differences, "gaps": result.gaps}
         print_json({"run": str(folder), **current, **comparison})
         return outcome

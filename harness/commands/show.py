@@ -24,6 +24,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_verdict,
 )
 from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes
+from splitbrain.harness.diagnosis.lowered import describe_lowered, describe_skipped_checks
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.records import SICKNESS_EVIDENCE, Sickness
 from splitbrain.harness.outcome import Outcome
@@ -77,6 +78,8 @@ def print_saved_run_summary(
                 "reasons": files.metadata.get("reasons") or [],
                 "caveats": files.metadata.get("caveats", []),
                 "excused_crashes": files.excused_crashes,
+                "lowered": files.lowered,
+                "skipped_checks": files.skipped_checks,
                 "rule": rule,
                 "causes": overview.story.lines if overview and overview.story else [],
                 "experiment": experiment.summary if (experiment := read_experiment(folder)) else None,
@@ -91,14 +94,14 @@ def print_saved_run_summary(
     if overview:
         print_overview(overview)
         _print_counterexample(build_counterexample_table_rows(files, list_conflicting_responses(files)))
-        print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
+        _print_what_was_left_out(files)
         print_lines_with_label("sick leader", *_describe_pauses_under_sick_leaders(files))
         print_next_steps(folder, overview.commands)
         return
     headline, *details = explain_outcome(files)
     print_verdict(outcome, headline, details)
     print_client_errors(files.client_errors, outcome)
-    print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
+    _print_what_was_left_out(files)
     print_lines_with_label("caveats", *files.metadata.get("caveats", []))
     print_lines_with_label("sick leader", *_describe_pauses_under_sick_leaders(files))
     if outcome == Outcome.PASS:
@@ -107,6 +110,12 @@ def print_saved_run_summary(
         print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))
     for label, command_line in _suggest_next_commands(files):
         print_plain(f"{label:<18}  {command_line}")
+
+
+def _print_what_was_left_out(files: RunFiles) -> None:
+    print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
+    print_lines_with_label("lowered", *describe_lowered(files.lowered))
+    print_lines_with_label("not checked", *describe_skipped_checks(files.skipped_checks))
 
 
 def _describe_pauses_under_sick_leaders(files: RunFiles) -> Iterator[str]:

@@ -161,19 +161,19 @@ _OF_NODES = (
         may_be=(rules.DIVERGED,),
         follows_from=(*_DAMAGE, rules.VANISHED, *EXTRA_UPDATES),
     ),
-    AnomalyType("liveness", "the cluster did not recover after the faults were healed", follows_from=("exit", "log")),
-    AnomalyType(
-        "liveness/first-start", "the cluster did not come up after a crash in its first start", follows_from=("exit",)
-    ),
+    AnomalyType("liveness", "the cluster did not recover after the faults were healed"),
+    AnomalyType("liveness/reads/node", "a node served no reads"),
+    AnomalyType("liveness/reads/key", "a key could no longer be read"),
+    AnomalyType("liveness/first-start", "the cluster did not come up after a crash in its first start"),
     AnomalyType("liveness/outage/hung-disk", "no update succeeded while the leader's disk hung"),
     AnomalyType("liveness/outage/deaf-leader", "no update succeeded while the leader could send but not receive"),
-    AnomalyType("liveness/slow", "the cluster recovered too slowly", follows_from=("exit",)),
+    AnomalyType("liveness/slow", "the cluster recovered too slowly"),
     AnomalyType("liveness/node/reads", "a node kept failing reads that it had served before"),
     AnomalyType("liveness/node/updates", "a node kept failing updates that it had served before"),
     AnomalyType("liveness/operation", "one kind of operation kept failing more often than before"),
     AnomalyType("liveness/key", "a key could no longer be updated"),
-    AnomalyType("liveness/down", "a member stayed down", follows_from=("exit",)),
-    AnomalyType("liveness/recovery", "the cluster did not recover from a fault", follows_from=("exit",)),
+    AnomalyType("liveness/down", "a member stayed down"),
+    AnomalyType("liveness/recovery", "the cluster did not recover from a fault"),
     AnomalyType("liveness/restart", "reads lagged after the final restart"),
     AnomalyType("liveness/start", "the cluster did not come up"),
     AnomalyType("liveness/time-limit", "the run did not end within its time limit"),
@@ -182,10 +182,7 @@ _OF_NODES = (
     AnomalyType("liveness/under-faults", "the store served hardly anything under its faults"),
     AnomalyType("liveness/failover", "an absent leader was not replaced"),
     AnomalyType("liveness/growth", "the nodes used more and more memory or disk space"),
-    *(
-        AnomalyType(f"liveness/{step}", shows_as=("liveness",), follows_from=("exit",))
-        for step in ("election", "commit", "converge")
-    ),
+    *(AnomalyType(f"liveness/{step}", shows_as=("liveness",)) for step in ("election", "commit", "converge")),
     AnomalyType(f"liveness/{lease.NEVER_EXPIRED}", "a key was still there long after its time was up"),
 )
 _VISIBLE_TO_CLIENTS = (
@@ -377,6 +374,7 @@ ANOMALY_TYPES = {
 
 def get_anomaly_type(name: str) -> AnomalyType:
     """Takes a rule, or a signature without its store. A rule of a user's model gets a record with the defaults."""
-    rule, _, detail = name.partition("/")
-    step = ANOMALY_TYPES.get(f"{rule}/{detail.partition('/')[0]}") if rule == "liveness" else None
-    return ANOMALY_TYPES.get(name) or step or ANOMALY_TYPES.get(rule) or AnomalyType(rule)
+    rule = name.partition("/")[0]
+    while rule == "liveness" and name not in ANOMALY_TYPES:
+        name = name.rpartition("/")[0]
+    return ANOMALY_TYPES.get(name) or ANOMALY_TYPES.get(rule) or AnomalyType(rule)

@@ -32,6 +32,7 @@ class ExcusedCrash(msgspec.Struct, frozen=True):
     count: int = 1
     stack: tuple[str, ...] = ()
     former_signatures: tuple[str, ...] = ()  # see `Finding`
+    rule: str = ""  # that has given the excuse
 
     @property
     def identity(self) -> tuple[str, str]:

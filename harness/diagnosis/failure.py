@@ -46,11 +46,13 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     former_signatures: tuple[str, ...] = ()  # of a crash that was seen; see `Finding`
     is_unexplained: bool = False  # It proves no violation, but the store may be the reason for it.
     signature_in_1_2: str = ""  # see `Finding`
+    signature_in_1_3: str = ""  # likewise
 
     @property
     def all_signatures(self) -> tuple[str, ...]:
         """The newest comes first."""
-        return tuple(filter(None, (self.signature, self.signature_in_1_2, *self.former_signatures)))
+        names = self.signature, self.signature_in_1_3, self.signature_in_1_2, *self.former_signatures
+        return tuple(filter(None, names))
 
 
 class Match(Enum):
@@ -70,6 +72,7 @@ def identify(finding: Finding) -> Failure:
         finding.former_signatures,
         finding.is_unexplained,
         finding.signature_in_1_2,
+        finding.signature_in_1_3,
     )
 
 
@@ -91,6 +94,8 @@ def match_failure(expected: Failure, seen: Failure) -> Match:
     former = [] if expected.former_signatures else list(seen.former_signatures)
     if seen.signature_in_1_2 and not expected.signature_in_1_2:
         former.append(seen.signature_in_1_2)
+    if seen.signature_in_1_3 and not expected.signature_in_1_3:
+        former.append(seen.signature_in_1_3)
     if any(_match_signatures(expected.signature, name) is Match.SAME for name in former):
         match = Match.SAME
     if match is Match.SAME and expected.is_unexplained and not seen.is_unexplained:
@@ -102,7 +107,7 @@ def match_failure(expected: Failure, seen: Failure) -> Match:
 
 def match_accepted(accepted: Failure, seen: Failure, *, is_fixed: bool = False) -> Match:
     """Never returns `POSSIBLE`, and ignores former signatures. With `is_fixed`, the first one must not come back."""
-    match = match_failure(accepted, replace(seen, former_signatures=(), signature_in_1_2=""))
+    match = match_failure(accepted, replace(seen, former_signatures=(), signature_in_1_2="", signature_in_1_3=""))
     own, other = parse_signature(accepted.signature), parse_signature(seen.signature)
     if accepted.is_unexplained:
         has_same_details = drop_offsets(own.error or own.name) == drop_offsets(other.error or other.name)

@@ -25,7 +25,6 @@ from splitbrain.harness.diagnosis.anomalies import (
 )
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -56,8 +55,6 @@ class RunFacts(msgspec.Struct, frozen=True, kw_only=True):
     crashes: Sequence[tuple[int, str]] = ()  # when which node went down, or started again
     elections_ns: Sequence[int] = ()
     responders: Mapping[int, str] = {}  # by the invocations in the proofs
-    missing_majority: frozenset[str] = frozenset()  # the nodes that have exited for good, if no majority is left
-    halting_crashes: frozenset[str] = frozenset()  # the signatures of logged crashes that explain all unserved reads
     final_reads_ns: int = NEVER_NS
     margin_ns: int = MARGIN_NS
 
@@ -80,11 +77,6 @@ class RunFacts(msgspec.Struct, frozen=True, kw_only=True):
 def iter_place(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
     rule = get_anomaly_type(finding.rule).canonical_name
     at_ns = get_time_ns(finding)
-    if finding.check == Check.LIVENESS:
-        yield from (Scope(Link.NODE, node) for node in sorted(facts.missing_majority))
-        if finding.rule == "reads":
-            yield from (Scope(Link.NODE, signature) for signature in sorted(facts.halting_crashes))
-        return
     if finding.check == Check.REPLICAS:
         yield from (Scope(Link.KEY, key) for key in (finding.key, *finding.other_keys))
     if finding.window_ns:
@@ -103,11 +95,7 @@ def iter_place(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
 
 
 def iter_reach(finding: Finding, facts: RunFacts) -> Iterator[Scope]:
-    if finding.check == Check.EXIT:
-        yield Scope(Link.NODE, finding.node)
-    elif finding.check == Check.LOG:
-        yield Scope(Link.NODE, compute_finding_signature(finding))
-    elif get_anomaly_type(finding.rule).canonical_name == rules.STALE:
+    if get_anomaly_type(finding.rule).canonical_name == rules.STALE:
         yield from (Scope(Link.ROLE, role) for role in (finding.part, *EXPLAINED_ROLES.get(finding.part, ())))
     else:
         yield from _iter_reach_of_wrong_state(finding, facts)

@@ -8,11 +8,13 @@ from typing import NamedTuple
 from splitbrain.harness.adapters.api import LINEARIZABLE, READ_AFTER_WRITE
 from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
 from splitbrain.harness.cluster import ANY_NODE
+from splitbrain.harness.diagnosis.lowered import SkippedCheck
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events, wait_before_retry
 from splitbrain.harness.driver.replica_comparison import ReplicaComparison, select_nodes_to_compare
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.record.answers import has_read_succeeded
 from splitbrain.harness.record.calm_periods import find_exiting_nodes
 from splitbrain.harness.record.file_damage import find_corrupted_nodes
@@ -26,6 +28,7 @@ from splitbrain.workloads.load import Invocation
 CONVERGED_AFTER_NS = SECOND  # How long read results must stay unchanged before the nodes count as converged.
 REPLICA_CONFIRMATION_NS = 2 * SECOND
 REPLICA_POLL_INTERVAL_NS = 500 * MILLISECOND
+UNCOMPARED_REPLICAS = SkippedCheck(Check.REPLICAS, "the run had failed, and the nodes did not all serve")
 
 
 class PendingFinalRead(NamedTuple):
@@ -267,7 +270,10 @@ def compare_replicas(loop: LoopState) -> None:
 
 def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     """Compares the nodes' local copies of the data repeatedly, until they are equal or a difference persists."""
-    if loop.read_replica is None or len(nodes) < 2 or loop.should_stop_load():
+    if loop.read_replica is None or len(nodes) < 2:
+        return
+    if loop.should_stop_load():
+        loop.log.skipped_checks.append(UNCOMPARED_REPLICAS)
         return
     if loop.plan.promises == READ_AFTER_WRITE:
         loop.log.caveats.append(f"the replicas were not compared: {READ_AFTER_WRITE} lets a minority miss a write")
@@ -289,6 +295,7 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     while comparison.summary is None:
         wait_before_retry(loop, loop.cluster.now() + REPLICA_POLL_INTERVAL_NS, REPLICA_POLL_INTERVAL_NS)
         if loop.should_stop_load():
+            loop.log.skipped_checks.append(UNCOMPARED_REPLICAS)
             return
         comparison.run_round(loop.elapsed_ns())
     loop.progress.print_message(comparison.summary)

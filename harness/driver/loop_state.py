@@ -87,7 +87,6 @@ class LoopState:
     frozen_reads: FrozenReadDetector = field(default_factory=FrozenReadDetector)
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     find_clock_step: Callable[[int], ClockStep | None] | None = None  # None in simulated time
-    measure_load: Callable[[], float] | None = None  # likewise
     may_add_faults: bool = False  # Only a search may: replays and experiments must keep to their faults.
     follow_ups: FollowUps | None = None
     introspection: Introspection | None = None

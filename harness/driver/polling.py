@@ -7,10 +7,6 @@ from splitbrain.harness.driver.fault_injection import record_fault_phase_change
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.node_events import handle_node_event
 from splitbrain.harness.driver.operations import handle_completion
-from splitbrain.harness.record.subjects import MIN_STALL_NS
-from splitbrain.harness.util.units import MILLISECOND
-
-LOAD_SAMPLE_INTERVAL_NS = 500 * MILLISECOND
 
 
 def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
@@ -18,9 +14,6 @@ def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
     reports = loop.cluster.poll(deadline_ns)
     if loop.find_clock_step and (step := loop.find_clock_step(loop.elapsed_ns())):
         loop.log.machine.clock_steps.append(step)
-    loads = loop.log.machine.loads
-    if loop.measure_load and (not loads or loop.elapsed_ns() - loads[-1][0] >= LOAD_SAMPLE_INTERVAL_NS):
-        loads.append((loop.elapsed_ns(), loop.measure_load()))
     for report in reports:
         match report:
             case Completion():
@@ -31,12 +24,6 @@ def await_and_handle_cluster_events(loop: LoopState, deadline_ns: int) -> None:
                 handle_node_event(loop, report)
                 if report.at >= loop.start_ns:
                     loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
-    # Record how far the poll overshot its deadline. A long delay means that the harness itself was stalled, so the
-    # store should not be blamed for operations that timed out.
-    machine, stall_ns = loop.log.machine, loop.cluster.now() - deadline_ns
-    machine.worst_stall_ns = max(machine.worst_stall_ns, stall_ns)
-    if stall_ns >= MIN_STALL_NS:
-        machine.stalls.append((deadline_ns - loop.start_ns, deadline_ns - loop.start_ns + stall_ns))
 
 
 def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_INTERVAL_NS) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from splitbrain.harness.cluster import ClusterError, Fault
@@ -196,20 +196,29 @@ class FaultLifecycle:
     def run_and_report_errors(
         self,
         run_fault: Callable[[], None],
+        nodes: Iterable[ClusterNode],
         infrastructure_errors: tuple[type[Exception], ...],
         format_error: Callable[[Exception], str],
         on_internal_error: Callable[[BaseException], None],
     ) -> None:
         """Runs the fault. If an infrastructure error occurs, reports it as the final state of the fault.
 
-        Any other exception is a bug in Splitbrain, and is passed to `on_internal_error`.
+        Those of the nodes that the fault has left down are restarted first. Any other exception is a bug in Splitbrain,
+        and is passed to `on_internal_error`.
         """
         try:
             run_fault()
         except FaultAbandonedError:
             return
         except infrastructure_errors as error:
-            evidence: Evidence = {"reason": "; ".join([format_error(error), *getattr(error, "__notes__", ())])}
+            reasons = [format_error(error), *getattr(error, "__notes__", ())]
+            for node in nodes:
+                try:
+                    node.undo_kill()
+                except infrastructure_errors as restart_error:
+                    self._phase_on_error = FaultPhase.HEAL_FAILED
+                    reasons.append(format_error(restart_error))
+            evidence: Evidence = {"reason": "; ".join(dict.fromkeys(reasons))}
             if isinstance(error, TargetsDownError):
                 evidence["targets_down"] = True
             self.report_phase(self._phase_on_error, **evidence)

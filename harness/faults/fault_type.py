@@ -267,7 +267,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     wipes_nodes: bool = False  # Its target comes back with an empty disk.
     cuts_power: bool = False  # Its targets lose their unsynced writes.
     fails_disks: bool = False  # Disk calls may return errors, and a correct node may then exit.
-    # How a store quotes the error of the calls that the fault fails. That excuses a crash (`analysis/excuses.py`).
+    # How a store quotes the error of the calls that the fault fails. That excuses a crash (`review/excuses.py`).
     call_error: re.Pattern[str] = DISK_ERROR
     exhausts_memory: bool = False  # Even a stack may fail to grow, so a segfault proves no bug.
     damages_files: bool = False  # It corrupts synced data, so its target may be lost for the rest of the run.

@@ -143,6 +143,8 @@ class ClusterNode:
         self.unexpected_exit_at = -math.inf
         self.exited_at: float | None = None  # when the current process was found dead, if it has exited by itself
         self.serving_since = -math.inf
+        self.has_answered = False  # whether the current process has served a client's request
+        self.before_restart: Callable[[ClusterNode], None] = lambda _node: None
         # This is the `time.monotonic()` value at which `request_shutdown` last began to send SIGTERM.
         self.shutdown_requested_at = -math.inf
         # What the node's init process turns that SIGTERM into. A Compose service can have another stop signal.
@@ -162,6 +164,7 @@ class ClusterNode:
         self._on_allowed_exit = on_allowed_exit
         self._is_exit_reported = False
         self._is_stopping = False
+        self._taken_down_by: threading.Thread | None = None
         self._listening_pid = 0
         self._paused_pid = 0
         self._is_closing = False
@@ -259,6 +262,8 @@ class ClusterNode:
                 raise ClusterError(f"{self.name} is not started: the cluster is being closed")
             if self.is_down and not self.is_retired:
                 self._report_allowed_exit()
+                if self.start_count:
+                    self.before_restart(self)
                 preparation_start_ns = time.clock_gettime_ns(CLOCK_REALTIME_COARSE) if self.start_count else 0
                 self._before_start()
                 self._preparation_periods_ns.append((preparation_start_ns, time.time_ns()))
@@ -269,7 +274,19 @@ class ClusterNode:
                 self.runtime.start()
                 self.start_count += 1
                 self.exited_at = None
-                self.is_down = self._is_exit_reported = self._is_stopping = False
+                self._taken_down_by = None
+                self.is_down = self.has_answered = self._is_exit_reported = self._is_stopping = False
+
+    def undo_kill(self) -> None:
+        """Brings the node back if the calling thread has taken it down. A kill that has failed may have worked."""
+        if self._taken_down_by is not threading.current_thread():
+            return
+        has_exited = self.await_exit() is not None
+        with self._lock:
+            if has_exited:
+                self.start()
+            elif self._taken_down_by is threading.current_thread():
+                self.is_down, self._taken_down_by = False, None
 
     def restart_unless_replaced(self, pid: int) -> None:
         """Restarts the node after its process `pid` has exited.
@@ -312,7 +329,8 @@ class ClusterNode:
             if not self.is_down and not self.may_exit and not self._is_closing and self.has_crashed():
                 self._is_exit_reported = True  # It has crashed just before, and nobody else will notice that now.
                 self._on_allowed_exit(self)
-            self.is_down = True
+            if not self.is_down:
+                self.is_down, self._taken_down_by = True, threading.current_thread()
 
     @contextmanager
     def suspend_temporarily(self) -> Iterator[bool]:

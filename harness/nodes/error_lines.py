@@ -17,7 +17,7 @@ ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 # How programs and runtimes quote ENOSPC and EIO, and ENOMEM with its consequences.
 DISK_ERROR = re.compile(
     r"no space left|ENOSPC|StorageFull|disk (is )?full|input/output error|\bEIO\b|\bi/o error"
-    r"|\b(errno|os error|error number)\W{1,3}(5|28)\b",
+    r"|\b(errno|(os|system) error|error number)\W{1,3}(5|28)\b",
     re.IGNORECASE,
 )
 NO_MEMORY_ERROR = re.compile(
@@ -53,6 +53,11 @@ HANDLER_REPORT = re.compile(
 # example while a peer is down. So a match is taken as the reason for an exit only if it is near the end of the output.
 FATAL_LEVEL = re.compile(r"\b(fatal|panic|critical|assertion failed)\b", re.IGNORECASE)
 ERROR_LEVEL = re.compile(r"\berror\b|\[ERR\]|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
+ERROR_LINE = re.compile(
+    r'\b(FATAL|PANIC|CRIT(ICAL)?|SEVERE|ERROR|ERR)\b|"s":"[EF]"|^[EF]\d{4}'
+    r"|(?i:(^|\[|level\W{1,4})(fatal|panic|crit|err))"
+)
+"""Matches a line with the level of an error, in the layouts of common loggers."""
 MILD_LEVEL = re.compile(r'\b(WARN|WARNING|WRN|INFO|INF|DEBUG|DBG)\b|\blevel"?[=:] ?"?(warn|info|debug)')
 ERROR_FIELD = re.compile(r'\berror=|"error":')
 JSON_STACK_TRACE = re.compile(r',\s*"stack(_?trace)?":\s*"(?:[^"\\]|\\.)*"')

@@ -146,6 +146,11 @@ class LogTimeIndex:
         """
         return _first_time_at_size(self._samples_by_log.get(log, []), offset + 1)
 
+    def size_before(self, log: str, time_ns: int) -> int:
+        samples = self._samples_by_log.get(log, [])
+        index = bisect_left(samples, time_ns, key=lambda sample: sample.time_ns)
+        return samples[index - 1].size_bytes if index else 0
+
 
 def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> Iterator[tuple[int, str, str]]:
     """Yields (time, log name, text) for each line that a node logged between `since_ns` and `until_ns`.

@@ -6,12 +6,15 @@ import os
 import threading
 import time
 from collections.abc import Iterable, Mapping
+from itertools import product
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal, get_last_line
+from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, Announcement, find_announcement, select_errors
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.crashes.released import read_released_details
@@ -27,18 +30,21 @@ from splitbrain.harness.nodes.error_lines import (
     looks_like_error,
     shorten_for_quoting,
 )
+from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
+from splitbrain.harness.util.units import NEVER_NS
 
 STDOUT, STDERR = "stdout.log", "stderr.log"
 # How much of the end of a log is read, since a whole log can be gigabytes long. This is enough to hold a panic and the
 # stack traces that follow it.
 TAIL_BYTES = 1 << 20
+MAX_HANDLER_BYTES = 128 << 10  # Other threads may go on logging while a crash handler runs.
 # A plain line that is older than this at an exit has nothing to do with it.
 LAST_LINE_SECONDS = 1.0
 QUOTING_DETAILS = ("last_lines", "first_error", "handler_report", "cause")
 QUOTED_LINES = 3
 LEAD_IN_LINES = 2
-LEAD_IN_MATCH_LENGTH = 20  # A message may be joined from several lines.
+LEAD_IN_MATCH_LENGTH = 20
 MAX_LINE_LENGTH = 400
 
 
@@ -51,6 +57,15 @@ class OutputSpan(msgspec.Struct, frozen=True):
     served: bool  # `served` is true if the process ever accepted connections.
     exposed_to: tuple[str, ...] = ()  # see `NodeOutput.mark_exposure`
     is_shutdown: bool = False  # It was written while the cluster was being shut down.
+    process: int = 0  # see `NodeOutput.process`; 0 in the runs of earlier releases
+
+
+class CrashStart(NamedTuple):
+    """The moment at which a crash handler has announced its signal."""
+
+    signal: int
+    at_ns: int | None  # on the cluster's clock; None if the line is too new to have a time
+    exposed_to: list[str]
 
 
 class NodeOutput:
@@ -64,6 +79,7 @@ class NodeOutput:
         self._lock = threading.Lock()
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
+        self.process = 1  # It grows with each start.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
         self._exposure_offsets: dict[str, dict[str, int]] = {}  # for each fault, the sizes of the files at its start
         self._has_served = False
@@ -73,6 +89,7 @@ class NodeOutput:
         with self._lock:
             sizes = self._read_file_sizes()
             self._earlier_spans += self._list_current_spans(sizes)
+            self.process += 1
             self._start_offsets, self._has_served = sizes, False
             self._exposure_offsets = dict.fromkeys(exposed_to, sizes)
 
@@ -103,8 +120,9 @@ class NodeOutput:
         spans = []
         for name, start in self._start_offsets.items():
             path, middle = self._folder / name, exposure_offsets[name]
-            spans.append(OutputSpan(path, start, middle, self._has_served))
-            spans.append(OutputSpan(path, middle, sizes[name], self._has_served, tuple(self._exposure_offsets)))
+            unexposed = OutputSpan(path, start, middle, self._has_served, process=self.process)
+            spans.append(unexposed)
+            spans.append(replace(unexposed, start=middle, end=sizes[name], exposed_to=tuple(self._exposure_offsets)))
         return [span for span in spans if span.start < span.end]
 
     def _read_file_sizes(self) -> dict[str, int]:
@@ -118,14 +136,34 @@ class NodeOutput:
                 return name, lines[-TAIL_LINES:]
         return "", []
 
+    def find_crash_start(self) -> CrashStart | None:
+        """Returns None unless the current process has announced a crash."""
+        if not (line := self._find_announcement()):
+            return None
+        name = line.path.name
+        with self._lock:
+            exposed_to = [fault for fault, sizes in self._exposure_offsets.items() if sizes[name] <= line.offset]
+        return CrashStart(line.signal, LogTimeIndex(self._folder).time_of_byte(name, line.offset), exposed_to)
+
+    def _find_announcement(self) -> Announcement | None:
+        found = (find_announcement(self._folder / name, start) for name, start in self._start_offsets.items())
+        return next(filter(None, found), None)
+
     def exit_details(self, seconds_since_exit: float = 0.0) -> dict[str, Any]:
         """Collects clues to why the node exited: its last output, from which `read_crash` reads the crash."""
-        output: list[dict[str, Any]] = [
-            {"lines": lines, "is_fresh": self._was_written_at_exit(name, seconds_since_exit)}
-            for name in (STDERR, STDOUT)
-            if (lines := self._read_tail_of_current_process(name))
-        ]
-        details = {"output": output, **read_released_details(output)}
+        sizes, announcement = self._read_file_sizes(), self._find_announcement()
+        crash_offsets = {announcement.path.name: announcement.offset + 1} if announcement else sizes
+        times = LogTimeIndex(self._folder)
+        seen_ns = [times.time_of_byte(name, offset - 1) for name, offset in crash_offsets.items() if offset]
+        since_ns = max(filter(None, seen_ns), default=NEVER_NS) - JUST_BEFORE_NS
+        output: list[dict[str, Any]] = []
+        for name, size in sizes.items():
+            end = min(size, crash_offsets.get(name, size) + MAX_HANDLER_BYTES)
+            if lines := self._read_tail_of_current_process(name, end=end):
+                recent = self._read_tail_of_current_process(name, times.size_before(name, since_ns), end)
+                is_fresh = self._was_written_at_exit(name, seconds_since_exit)
+                output.append({"lines": lines, "is_fresh": is_fresh, "errors": select_errors(recent)})
+        details = {"output": output, "process": self.process, **read_released_details(output)}
         if frames := next(filter(None, (read_frame_lines(each["lines"], self._folder) for each in output)), None):
             details["jvm_frames"] = frames
         return details
@@ -147,12 +185,12 @@ class NodeOutput:
                     errors.append(join_error_lines(lines, index))
         return [error for error in errors if not NETWORK_ERROR.search(error)]
 
-    def _read_tail_of_current_process(self, name: str) -> list[str]:
+    def _read_tail_of_current_process(self, name: str, start: int = 0, end: int | None = None) -> list[str]:
         try:
             with (self._folder / name).open("rb") as file:
-                size = file.seek(0, os.SEEK_END)
-                file.seek(max(self._start_offsets[name], size - TAIL_BYTES))
-                return file.read().decode(errors="replace").splitlines()
+                end = file.seek(0, os.SEEK_END) if end is None else end
+                start = file.seek(max(start, self._start_offsets[name], end - TAIL_BYTES))
+                return file.read(max(0, end - start)).decode(errors="replace").splitlines()
         except FileNotFoundError:
             return []
 
@@ -186,22 +224,34 @@ def quote_exit(fields: Mapping[str, Any]) -> str:
     return crash.message
 
 
+def find_whole_line(fields: Mapping[str, Any]) -> str:
+    """Returns the line that a crash's message quotes, however long it is."""
+    lines = _list_lines_up_to_message(fields, read_crash(fields).message)
+    return JSON_STACK_TRACE.sub("", lines[-1]) if lines else ""
+
+
 def find_lead_in(fields: Mapping[str, Any]) -> str:
     """Returns the lines just before a crash report that give its reason, as a logger's do before it panics.
 
     A panic or an assertion has a message of its own, so only a fatal line can belong to it.
     """
     crash = read_crash(fields)
-    if crash.source is not Source.CRASH_REPORT or not crash.message:
+    if crash.source is not Source.CRASH_REPORT:
         return ""
     has_own_message = crash.kind is not CrashKind.ABORT or CRASH_LINE.search(crash.message)
-    for stream in fields.get("output", ()):
-        lines = [line for line in stream["lines"] if line.strip()]
+    lines = _list_lines_up_to_message(fields, crash.message)
+    before = [JSON_STACK_TRACE.sub("", line) for line in lines[-LEAD_IN_LINES - 1 : -1]]
+    return "\n".join(line for line in before if not has_own_message or FATAL_LEVEL.search(line))
+
+
+def _list_lines_up_to_message(fields: Mapping[str, Any], message: str) -> list[str]:
+    """A message may be joined from several lines, so a short match will do if no long one is found."""
+    for length, stream in product((MAX_LINE_LENGTH, LEAD_IN_MATCH_LENGTH), fields.get("output", ()) if message else ()):
+        lines = [ANSI_COLOUR_CODE.sub("", line) for line in stream["lines"] if line.strip()]
         for index in reversed(range(len(lines))):
-            if crash.message[:LEAD_IN_MATCH_LENGTH] in lines[index]:
-                before = [JSON_STACK_TRACE.sub("", line) for line in lines[max(0, index - LEAD_IN_LINES) : index]]
-                return "\n".join(line for line in before if not has_own_message or FATAL_LEVEL.search(line))
-    return ""
+            if message[:length] in " ".join(lines[index].split()):
+                return lines[: index + 1]
+    return []
 
 
 def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> str | None:

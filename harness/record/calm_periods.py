@@ -3,7 +3,7 @@
 A fault is in force from its request until it has been undone, whether or not its nodes have opened their ports since.
 One that changes the membership is undone only once that is confirmed, since the members are restored meanwhile.
 
-A node's exit also begins a new calm period, because the store then has to recover again.
+A node's crash also ends a calm period, and its exit begins a new one, because the store then has to recover again.
 
 Liveness is judged only in these periods, since a correct store may refuse to serve under a fault. If an open port were
 the end of a fault, a node that hangs before it opens its port would keep its fault in force, and never be blamed.
@@ -49,11 +49,12 @@ def list_calm_periods(log: RunLog, without_fault: str = "") -> list[CalmPeriod]:
         start_ns = max(start_ns, until_ns)
     if start_ns < NEVER_NS:
         gaps.append((start_ns, NEVER_NS))
-    exits_ns = sorted({each.at_ns for each in _list_outages(log)})
+    crashes_ns = {each.at_ns: each.began_ns for each in list_outage_exits(log)}  # by the time of the exit
     periods = []
     for start_ns, end_ns in gaps:
-        bounds = [start_ns, *(at_ns for at_ns in exits_ns if start_ns < at_ns < end_ns), end_ns]
-        for since_ns, until_ns in pairwise(bounds):
+        bounds = [start_ns, *sorted(at_ns for at_ns in crashes_ns if start_ns < at_ns < end_ns), end_ns]
+        for since_ns, next_ns in pairwise(bounds):
+            until_ns = max(since_ns, crashes_ns.get(next_ns, next_ns))
             periods.append(CalmPeriod(since_ns, until_ns, since_ns + (RESTART_DELAY_NS if since_ns > start_ns else 0)))
     return periods
 
@@ -77,7 +78,7 @@ def has_fault_in_force(log: RunLog) -> bool:
 def find_exiting_nodes(log: RunLog, now_ns: int) -> set[str]:
     """Returns the nodes whose exits may still keep them down. The others have had their time to recover since."""
     since_ns = now_ns - RESTART_DELAY_NS - log.max_outage_ns
-    return {*log.nodes.abandoned, *(each.event.node for each in _list_outages(log) if each.at_ns > since_ns)}
+    return {*log.nodes.abandoned, *(each.event.node for each in list_outage_exits(log) if each.at_ns > since_ns)}
 
 
 def find_nodes_down_by_exits(log: RunLog) -> set[str]:
@@ -91,7 +92,7 @@ def find_crash_loop_start_ns(log: RunLog, nodes: Collection[str]) -> int:
     start_ns = NEVER_NS
     for node in nodes:
         since_ns = NEVER_NS
-        for at_ns in sorted((each.at_ns for each in _list_outages(log) if each.event.node == node), reverse=True):
+        for at_ns in sorted((each.at_ns for each in list_outage_exits(log) if each.event.node == node), reverse=True):
             if since_ns < NEVER_NS and measure_calm_ns(log, at_ns, since_ns) > log.max_outage_ns:
                 break
             since_ns = at_ns
@@ -115,7 +116,7 @@ def list_times_without_majority(log: RunLog) -> list[tuple[int, int]]:
     return times
 
 
-def _list_outages(log: RunLog) -> list[RecordedExit]:
+def list_outage_exits(log: RunLog) -> list[RecordedExit]:
     without_outage = {EventKind.WORKER_CRASHED, EventKind.CRASHED_AT_SHUTDOWN}
     return [each for each in log.nodes.recorded_exits if each.event.kind not in without_outage]
 

@@ -26,6 +26,7 @@ from splitbrain.harness.cluster import (
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding
+from splitbrain.harness.diagnosis.lowered import SkippedCheck
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
@@ -74,6 +75,7 @@ class RunLog(msgspec.Struct):
     ending: Ending = msgspec.field(default_factory=Ending)
     # What only the running cluster could show, such as a broken invariant in the simulator, or an error of the host.
     findings: list[Finding] = []
+    skipped_checks: list[SkippedCheck] = []
     caveats: list[str] = []  # those that were noticed during the run; see `harness/analysis/caveats.py`
     history: list[dict[str, Any]] = []  # filled in after the run
 
@@ -165,7 +167,9 @@ class RunLog(msgspec.Struct):
         self.findings.append(Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message))
 
     def record_exit(self, event: NodeEvent, at_ns: int) -> RecordedExit:
-        nodes, event = self.nodes, msgspec.structs.replace(event, fields=attach_crash(event.fields))
+        nodes = self.nodes
+        if "crash" not in event.fields:  # Real clusters read it outside the loop.
+            event = msgspec.structs.replace(event, fields=attach_crash(event.fields))
         recorded = RecordedExit(
             event, at_ns, len(self.faults.steps), len(self.findings), list(nodes.refused_starts), nodes.failover_seconds
         )

@@ -38,6 +38,11 @@ class RecordedExit(msgspec.Struct):
     failover_seconds: float
 
     @property
+    def began_ns(self) -> int:
+        """A crash handler may keep the process alive for a while."""
+        return self.at_ns - int(self.event.fields.get("handler_ns", 0))
+
+    @property
     def timeline_line(self) -> dict[str, Any]:
         return {"t": self.at_ns, "node": self.event.node, "kind": self.event.kind, **self.event.fields}
 
@@ -156,7 +161,7 @@ class Nodes(msgspec.Struct):
     refused_starts: list[str] = []
     recorded_exits: list[RecordedExit] = []
     startup_failure: str | None = None  # what was seen, if the nodes were launched but the cluster did not come up
-    # When the loop stopped restarting each of these; see `harness/analysis/failed_starts.py`.
+    # When the loop stopped restarting each of these; see `harness/analysis/review/failed_starts.py`.
     abandoned: dict[str, int] = msgspec.field(default_factory=dict, name="abandoned_nodes")
     down: list[str] = msgspec.field(default_factory=list, name="down_nodes")  # at the end of the run
     restarts: int = 0
@@ -181,13 +186,23 @@ class Shortage(StrEnum):
     STALL = "stall"
 
 
+class CpuWait(msgspec.Struct, frozen=True, array_like=True):
+    """A time in which threads were ready to run, but had no processor."""
+
+    start_ns: int
+    end_ns: int
+    shares: dict[str, float]  # of that time, by node; "" stands for the clients
+    own_share: float = 0.0  # of the machine's processors, which the nodes have used themselves
+
+
 class Machine(msgspec.Struct):
     """What was measured on the host."""
 
     clock_steps: list[ClockStep] = []
-    worst_stall_ns: int = 0  # the longest delay between a planned and an actual wake-up of the harness
+    worst_stall_ns: int = 0  # the longest time in which the harness neither ran nor slept as planned
     stalls: list[tuple[int, int]] = []  # (start, end) of those of at least `MIN_STALL_NS`; release 1.2 recorded none
-    loads: list[tuple[int, float]] = []  # (time, runnable threads for each core)
+    cpu_waits: list[CpuWait] = []
+    loads: list[tuple[int, float]] = []  # (time, runnable threads for each core): what release 1.3 stored instead
     was_disk_full: bool = False  # or nearly so, when the run ended
     shortages: list[tuple[int, Shortage]] = []  # with their times
 

@@ -17,6 +17,7 @@ from splitbrain.harness.analysis.legacy_results import load_stored_findings, par
 from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.lowered import Lowered, SkippedCheck
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -68,6 +69,8 @@ class _MetadataSchema(msgspec.Struct):
     faults_by_role: FaultsByRole = {}
     caveats: list[str] = []
     excused_crashes: list[ExcusedCrash] = []
+    lowered: list[Lowered] = []
+    skipped_checks: list[SkippedCheck] = []
 
 
 class RunFiles(msgspec.Struct):
@@ -93,6 +96,14 @@ class RunFiles(msgspec.Struct):
     @property
     def excused_crashes(self) -> list[ExcusedCrash]:
         return msgspec.convert(self.metadata.get("excused_crashes") or [], list[ExcusedCrash])
+
+    @property
+    def lowered(self) -> list[Lowered]:
+        return msgspec.convert(self.metadata.get("lowered") or [], list[Lowered])
+
+    @property
+    def skipped_checks(self) -> list[SkippedCheck]:
+        return msgspec.convert(self.metadata.get("skipped_checks") or [], list[SkippedCheck])
 
     @property
     def symptoms(self) -> list[Finding]:

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.node_exits import NodeExits
+from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.record.run_log import RunLog
@@ -30,6 +30,8 @@ def join_analysis(folder: Path, metadata: Mapping[str, Any], log: RunLog, analys
         "findings": analysis.findings,
         "symptoms": analysis.symptoms,
         "excused_crashes": analysis.excused_crashes,
+        "lowered": analysis.lowered,
+        "skipped_checks": analysis.skipped_checks,
         "caveats": analysis.caveats,
     }
     run = assemble_run(folder, _as_json({**metadata, **verdict}), _as_json(list_check_results(analysis)))

@@ -37,6 +37,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import find_write_fault_ids, parse_fault_type_from_name
 from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.subjects import MIN_STALL_NS
 from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
@@ -173,24 +174,30 @@ def run_scenario_on_cluster(
         if streaming_checks is not None:
             for workload in streaming_checks.close():
                 progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
+        ended_ns = time.monotonic_ns()
         if session is not None:
             _close_cluster(session, log)
         log.faults.crash_visits = first_start.crash_coverage.attempts
         first_start.record_failed_opening(log)
         if session is not None:
             session.record_state_after_shutdown()
-        _record_shortages(log, monitor, session)
+        _record_shortages(log, monitor, session, ended_ns)
     if failed_start and not log.ending.interrupted:
         inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types)
         judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
 
 
-def _record_shortages(log: RunLog, monitor: HostMonitor, session: ClusterSession | None) -> None:
-    shortages = monitor.close()
-    if not log.capabilities.is_deterministic:
-        now_ns = session.cluster.now() - log.times.start_ns if session else 0
-        log.machine.shortages = [(at_ns - time.monotonic_ns() + now_ns, kind) for at_ns, kind in shortages]
+def _record_shortages(log: RunLog, monitor: HostMonitor, session: ClusterSession | None, ended_ns: int) -> None:
+    """Only the stalls between the start of the load and `ended_ns` can have failed a request."""
+    shortages, machine = monitor.close(), log.machine
+    if log.capabilities.is_deterministic:
+        return
+    start_ns = time.monotonic_ns() - (session.cluster.now() - log.times.start_ns if session else 0)
+    machine.shortages = [(at_ns - start_ns, kind) for at_ns, kind in shortages]
+    stalls = [(since - start_ns, until - start_ns) for since, until in monitor.stalls if start_ns < until <= ended_ns]
+    machine.worst_stall_ns = max((until - since for since, until in stalls), default=0)
+    machine.stalls = [(since, until) for since, until in stalls if until - since >= MIN_STALL_NS]
 
 
 def _record_run_error(log: RunLog, folder: Path | None, error: Exception) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.analysis.node_exits import NodeExits
+from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.record.run_log import RunLog

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.declarations.varied_settings import format_setting_as_name_equals_value
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.node_exits import NodeExits
+from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import identify

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from msgspec.structs import replace
+
 from splitbrain.harness.adapter_check.conformance import ClusterOpener
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
@@ -12,7 +14,6 @@ from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.host_clock import HostClockMonitor
-from splitbrain.harness.clusters.host_monitor import measure_load
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.rare_effects import RareEffectDetector
 from splitbrain.harness.clusters.real_cluster import COMMAND_SECONDS, RealCluster
@@ -74,7 +75,6 @@ class RealClusterSession:
         """
         self.cluster.enable_automatic_restarts()
         loop.find_clock_step = HostClockMonitor().find_step
-        loop.measure_load = measure_load
         loop.list_down_nodes = self.cluster.list_down_nodes
         loop.stop_restarting = self.cluster.stop_restarting
         loop.end_load = self.cluster.end_load
@@ -107,9 +107,14 @@ class RealClusterSession:
             self._log.faults.disks = disks.collect_observations()
 
     def record_state_after_shutdown(self) -> None:
-        """Records the last crashes, the restarts and the holds, and the cluster's caveats."""
+        """Records the last crashes, the waits for a processor, the restarts, the holds and the cluster's caveats."""
         record_shutdown_output(self._log, self._outputs)
         record_late_exits(self._log, self._folder, self.cluster.exit_events)
+        start_ns = self._log.times.start_ns
+        self._log.machine.cpu_waits = [
+            replace(each, start_ns=each.start_ns - start_ns, end_ns=each.end_ns - start_ns)
+            for each in self.cluster.cpu_waits
+        ]
         self._log.caveats += self.cluster.backend.list_caveats()
         self._log.faults.places = self.cluster.context.place_coverage.copy_added_counts()
         self._log.nodes.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())

@@ -24,6 +24,7 @@ def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> No
     analysis.excused_crashes = [
         replace(crash, message=mask_secrets(crash.message)) for crash in analysis.excused_crashes
     ]
+    analysis.lowered = [replace(each, lines=list(map(mask_secrets, each.lines))) for each in analysis.lowered]
     if masked_data_files and analysis.outcome != Outcome.PASS:
         analysis.caveats.append(f"{MASKING_CAVEAT} {', '.join(masked_data_files)}")
 

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import gzip
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import msgspec
@@ -16,12 +17,12 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE
 from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
-from splitbrain.harness.analysis.slowdowns import has_been_busy
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
 from splitbrain.harness.nodes.crashes.exit_reader import attach_crash
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.stored_form import decode_run_log, flatten_run_log
+from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE, NODE_MESSAGE_LOG
 from splitbrain.harness.run_dir import has_node_data
 from splitbrain.harness.runner.result_masking import mask_run_log
@@ -63,6 +64,7 @@ def read_run_log(folder: Path) -> RunLog:
         for spans in log.nodes.logs.spans.values():
             spans[:] = [span for span in spans if span.path.name != NODE_MESSAGE_LOG]
     yield_names_to_custom_faults(log.plan.custom_faults)
+    log.machine.cpu_waits += _convert_loads(log)
     for recorded in log.nodes.recorded_exits:  # This release may read their output better.
         recorded.event = replace(recorded.event, fields=attach_crash(recorded.event.fields))
     try:
@@ -78,7 +80,7 @@ def load_history_into_run_log(folder: Path, log: RunLog) -> None:
     """Prepares a run for analysis: loads its history, and records where the nodes' events and data are stored."""
     log.history = read_json_lines(folder / "history.jsonl")
     log.operations.responders = {line["op"]: line["node"] for line in read_json_lines(folder / RESPONDERS_FILE)}
-    if should_check_resource_growth(log.plan) or has_been_busy(log):
+    if should_check_resource_growth(log.plan):
         log.nodes.resource_samples = read_json_lines(folder / "cluster.jsonl")
     try:
         log.nodes.events = find_event_files(folder / "nodes")
@@ -86,6 +88,13 @@ def load_history_into_run_log(folder: Path, log: RunLog) -> None:
         log.add_infrastructure_error(f"the events of the nodes could not be read: {error}")
     if log.capabilities.keeps_node_data:
         log.nodes.data_dir = folder / "nodes"
+
+
+def _convert_loads(log: RunLog) -> Iterator[CpuWait]:
+    """Release 1.3 has sampled the whole machine's load. With three threads for each core, each waits two thirds."""
+    for (start_ns, _), (end_ns, load) in pairwise(log.machine.loads):
+        if load > 1:
+            yield CpuWait(start_ns, end_ns, dict.fromkeys(log.plan.node_ids, 1 - 1 / load))
 
 
 def _move_node_logs(log: RunLog, move: Callable[[Path], Path]) -> RunLog:

@@ -28,6 +28,7 @@ from splitbrain.harness.diagnosis.findings import (
     Finding,
     find_primary_violation,
 )
+from splitbrain.harness.diagnosis.lowered import Lowered, SkippedCheck
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
@@ -76,6 +77,8 @@ class RunResult(msgspec.Struct):
     findings: list[Finding] = []
     symptoms: list[Finding] = []  # the violations that `findings` explain
     excused_crashes: list[ExcusedCrash] = []
+    lowered: list[Lowered] = []  # what else the review has lowered, or filed under a finding
+    skipped_checks: list[SkippedCheck] = []
     examination: list[ExaminedKey] = []
     caveats: list[str] = []  # what the run did not test or check, and the checker's warnings
     adapter_check_skipped: bool = False
@@ -146,6 +149,8 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         findings=analysis.findings,
         symptoms=analysis.symptoms,
         excused_crashes=analysis.excused_crashes,
+        lowered=analysis.lowered,
+        skipped_checks=analysis.skipped_checks,
         examination=list_examined_keys(log, analysis.verdicts),
         caveats=analysis.caveats,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 from statistics import median_low
 
-from splitbrain.harness.analysis.liveness import SLOW_RULE
+from splitbrain.harness.analysis.late_recoveries import SLOW_RULE
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.failure import Failure

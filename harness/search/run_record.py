@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.outages import list_tolerated_outages
+from splitbrain.harness.analysis.review.sick_leaders import list_tolerated_outages
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

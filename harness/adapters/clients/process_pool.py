@@ -53,6 +53,8 @@ DAEMON_MODULE = "splitbrain.harness.adapters.clients.process"
 class SpawnedProcess(Protocol):
     """The interface that the harness uses to wait for a client process to exit."""
 
+    pid: int
+
     def wait(self, seconds: float, /) -> int | None: ...
 
 
@@ -266,6 +268,9 @@ class ClientProcesses:
             unwatch = watch_fd(process.output.fileno(), partial(process.read_completions, on_completion))
             self._unwatch_callbacks.append(unwatch)
         self._processes_in_order = [self._processes[node.name] for node in client_nodes]
+
+    def list_pids(self) -> list[int]:
+        return [each.process.pid for each in self._processes_in_order]
 
     def await_started(self) -> None:
         """Waits until every process has loaded the adapter. Raises `AdapterError` if a process cannot load it."""

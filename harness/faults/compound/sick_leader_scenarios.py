@@ -2,8 +2,8 @@
 
 A *sick* leader still looks alive to the other nodes, but cannot do its work. If no update succeeds for the whole
 recovery timeout, that is an *outage*. The leader is then cut off entirely, as a *control*: if updates now succeed, the
-outage was not due to a lagging member, or to clients that stick to the sick node. `harness/analysis/outages.py` judges
-the result.
+outage was not due to a lagging member, or to clients that stick to the sick node.
+`harness/analysis/review/sick_leaders.py` judges the result.
 """
 
 from __future__ import annotations

@@ -96,6 +96,8 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
         crash = replace(crash, site=doubt_site(crash.site), site_in_1_2=doubt_site(crash.site_in_1_2 or ""))
     if crash.is_identified:
         return crash
+    if crash.source is Source.EARLIER_ERROR and not crash.site and (error := _find_returned_error(streams)):
+        crash = replace(crash, message=error, gist=(error,), gist_in_1_3=crash.gist, source=Source.LAST_LINE)
     words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
     if not crash.stack and (why := fields.get("stack", {}).get("missing")):
         words.insert(0, f"(no stack: {why})")
@@ -116,6 +118,12 @@ def _list_streams(fields: Mapping[str, Any]) -> Iterator[tuple[list[str], bool]]
     substitute = {"lines": [error] if error else fields.get("last_lines", ()), "is_fresh": True}
     for stream in fields.get("output", [substitute]):
         yield [ANSI_COLOUR_CODE.sub("", line[:MAX_LINE_BYTES]) for line in stream["lines"]], stream["is_fresh"]
+
+
+def _find_returned_error(streams: Sequence[tuple[list[str], bool]]) -> str | None:
+    """Returns the last line if it is the error with which `main` has ended. Earlier errors only stood nearby."""
+    lasts = (line for lines, is_fresh in streams if is_fresh for line in [*filter(str.strip, lines)][-1:])
+    return next((shorten_for_quoting(line) for line in lasts if line.startswith(("Error: ", "error: "))), None)
 
 
 def _fits_signal(crash: Crash, exit_signal: int | None) -> bool:

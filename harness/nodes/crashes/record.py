@@ -75,6 +75,7 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     site: str = ""
     site_in_1_2: str | None = None  # None if that release has stored this crash
     gist_in_1_2: tuple[str, ...] = ()  # if it differs
+    gist_in_1_3: tuple[str, ...] = ()  # likewise
     source: Source = Source.CRASH_REPORT
     last_words: tuple[str, ...] = ()  # the last lines that are not routine, if it is not identified
 
@@ -84,7 +85,10 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def as_in_1_2(self) -> Crash:
         site = self.site if self.site_in_1_2 is None else self.site_in_1_2
-        return msgspec.structs.replace(self, site=site, gist=self.gist_in_1_2 or self.gist)
+        return msgspec.structs.replace(self, site=site, gist=self.gist_in_1_2 or self.gist_in_1_3 or self.gist)
+
+    def as_in_1_3(self) -> Crash:
+        return msgspec.structs.replace(self, gist=self.gist_in_1_3 or self.gist)
 
     @property
     def location(self) -> str:

@@ -2,6 +2,10 @@
 
 import pytest
 
+from splitbrain.harness.analysis.review.excuses import suggest_pattern
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
+from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.record.subjects import Shortage
 from splitbrain.harness.util.units import SECOND
@@ -10,6 +14,8 @@ from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun, c
 ASSERTION = "kv: log.c:12: append: Assertion `index > 0' failed.\n"
 KEY_ERROR = 'Traceback (most recent call last):\n  File "a.py", line 1, in f\nKeyError: 1\n'
 WATCHDOG = "FATAL watchdog: no progress for too long, aborting\n"
+FIELDS = '"ctx":"JournalFlusher with a rather long name",' + '"attribute":"unchanged",' * 20
+LONG_LINE = f'{{"level":"FATAL",{FIELDS}"msg":"cannot write","error_str":"No space left on device"}}\n'
 DISK, WRITES, MEMORY = ("disk", "n1", "full"), ("disk", "n1", "no-space"), ("memory", "n1", None)
 CLOCK, PAUSE = ("clock", "n2", None), ("pause", "n1", None)
 OWN_KILL, PEER_KILL = ("kill", "n1", None), ("kill", "n2", None)
@@ -78,7 +84,19 @@ def answer(run, **declared):
         (None, NIL, 2, FAILS_FAST, "violation"),
         (None, "", -11, FAILS_FAST, "violation"),
         (OWN_KILL, "FATAL the lock is still held\n", 1, START, "explained"),
-        (OWN_KILL, panic("dial tcp 10.0.0.2:80: connection refused"), 2, START, "explained"),
+        (PEER_KILL, panic("dial tcp 10.0.0.2:80: connection refused"), 2, START, "explained"),
+        (OWN_KILL, panic("dial tcp 10.0.0.2:80: connection refused"), 2, START, "unexplained"),
+        (PEER_KILL, "Error: not connected\n", 1, {"at_start": True}, "explained"),
+        (PEER_KILL, "Error: not connected\n", 1, {"at_start": True, "has_answered": True}, "unexplained"),
+        (None, "Error: not connected\n", 1, {"at_start": True, "has_answered": True}, "violation"),
+        (None, "FATAL log is corrupt: reached end of file inside entry 88\n", 1, START, "unexplained"),
+        (PEER_KILL, "FATAL committed entry 88 is missing\n", 1, START, "unexplained"),
+        (CLOCK, "FATAL giving up\n", 1, START, "unexplained"),
+        (CLOCK, panic("replay reached index 70, but 88 is committed"), 2, START, "violation"),
+        (None, "AssertionError: entries 70 and 88 are not connected\n", 1, START, "violation"),
+        (WRITES, LONG_LINE, -6, {}, "explained"),
+        (WRITES, LONG_LINE.replace("No space left on device", "bad page"), -6, {}, "unexplained"),
+        (WRITES, "[ERROR] InnoDB: Operating system error 5\nINFO a\nINFO b\n" + ASSERTION, -6, {}, "explained"),
         (OWN_KILL, panic("peer 3 is ahead of the log"), 2, START, "unexplained"),
         (OWN_KILL, "FATAL the log has a gap\n", 1, START, "unexplained"),
         (OWN_KILL, PANIC, 2, START, "violation"),
@@ -100,7 +118,7 @@ def answer(run, **declared):
         (CLOCK, 'time="06:00:00" level=fatal msg="commit index moved backwards"\n', 1, {}, "unexplained"),
         (CLOCK, 'time="06:00:00" level=fatal msg="time went backwards"\n', 1, {}, "explained"),
         (OWN_KILL, panic("index 9 is beyond the commit after the election timeout"), 2, START, "unexplained"),
-        (OWN_KILL, "assertion failed: the term rose after the timeout\n", -6, START, "unexplained"),
+        (PEER_KILL, "assertion failed: the term rose after the timeout\n", -6, START, "unexplained"),
         (PEER_KILL, panic("cannot decode peers"), 2, START, "unexplained"),
     ],
     ids=lambda value: str(value)[:30],
@@ -206,7 +224,7 @@ def test_stall_explains_a_failed_start_but_no_memory_error(run, code, is_blamed)
         (Shortage.OOM_KILL, 4, "", -9, {"has_memory_limit": True}, "unexplained"),
         (Shortage.OOM_KILL, 30, "", -9, {}, "unexplained"),
         (Shortage.OOM_KILL, 4, "", -11, {}, "violation"),
-        (Shortage.LOW_MEMORY, 4, "FATAL out of memory\n", 1, {}, "infrastructure"),
+        (Shortage.LOW_MEMORY, 4, "FATAL out of memory\n", 1, {}, "unexplained"),
         (Shortage.LOW_MEMORY, 4, PANIC, 2, {}, "violation"),
         (Shortage.STALL, 4, "FATAL out of memory\n", 1, {}, "violation"),
     ],
@@ -217,3 +235,63 @@ def test_machine_is_blamed_only_for_a_measured_shortage_that_fits(
     run.log.machine.shortages = [(seconds * SECOND, shortage)]
     crash(run, None, output, code, **fields)
     assert answer(run) == expected
+
+
+@pytest.mark.parametrize("seconds, expected", [(3.5, "explained"), (1, "unexplained")])
+def test_error_explains_a_crash_only_if_it_came_just_before(run, seconds, expected):
+    run.write_output("n1", seconds, "ERROR cannot write: no space left on device\n")
+    crash(run, WRITES, PANIC, 2)
+    assert answer(run) == expected
+
+
+@pytest.mark.parametrize(
+    "line, pattern",
+    [
+        (LONG_LINE, "No space left on device"),
+        ('{"level":"fatal","ctx":"the thread that flushes journals","msg":"bad page"}', "bad page"),
+        ("12:00 [the thread that flushes journals] [ERROR] [FATAL] bad page 7", "bad page"),
+    ],
+)
+def test_suggested_pattern_names_the_cause(line, pattern):
+    assert suggest_pattern(line) == pattern
+
+
+def test_slow_handler_is_one_crash(run):
+    run.add_fault("disk", "n1", 3, 5, "no-space")
+    run.outputs["n1"].mark_exposure("disk-1")
+    run.write_output("n1", 4, "[FATAL] cannot write: No space left on device\n[ERROR] mockd got signal 6 ;\n")
+    run.exit_node("n1", 9, "", code=-6, exposed_to=["disk-1"], handler_ns=5 * SECOND, **FAILS_FAST)
+    assert answer(run, fails_fast=True, log_errors=("got signal",)) == "explained"
+    assert len(run.analysis.excused_crashes) == 1
+
+
+@pytest.mark.parametrize(
+    "line, expected",
+    [
+        ('{"s":"F","c":"ASSERT","msg":"Fatal assertion","attr":{"msgid":50853}}', "violation"),
+        ("FATAL Invariant failure: the log is shorter than its index", "violation"),
+        ("12:00 ERROR assertion failed: index > 0", "violation"),
+        ("12:00 DEBUG assertion failed: index > 0", "unnoticed"),
+        ("FATAL:  the database system is starting up", "unnoticed"),
+    ],
+)
+def test_assertion_counts_although_its_process_lives_on(run, line, expected):
+    run.write_output("n1", 4, f"{line}\n")
+    assert answer(run) == expected
+
+
+def test_excused_exit_hides_no_assertion_about_something_else(run):
+    run.write_output("n1", 3.5, "ERROR assertion failed: index > 0\nINFO serving\n")
+    run.add_fault("clock", "n2", 3, 5)
+    run.exit_node("n1", 4, "INFO serving\n" * 30 + "FATAL clock offset is more than 500 ms\n", code=1, crashed=True)
+    assert answer(run) == "violation"
+
+
+def test_exit_is_named_by_its_last_error_and_its_earlier_mark_still_covers_it(run):
+    last = "Error: Transport endpoint is not connected\n"
+    run.exit_node("n1", 4, last, crashed=True, code=1)
+    run.exit_node("n2", 4, f"[ERROR] the runtime is being shut down\n{last}", crashed=True, code=1)
+    alone, after_noise = map(identify, run.analyze_findings())
+    assert alone.signature == after_noise.signature
+    mark = KnownFailure("exit/[ERROR] the runtime is being shut down", format=MarkFormat.OWN_FRAMES)
+    assert (mark.match(after_noise, "kv"), mark.match(alone, "kv")) == (Match.SAME, Match.DIFFERENT)

@@ -1,14 +1,13 @@
 """Tests each rule of liveness, and its opposite, with the real loop on a fake cluster in virtual time."""
 
 import itertools
-import math
 import random
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import (
     CONFLICT_FIELD,
     LEADER_FIELD,
@@ -22,6 +21,9 @@ from splitbrain.harness.cluster import (
     Trigger,
 )
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
+from splitbrain.harness.diagnosis.failure import Match, identify
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
@@ -29,7 +31,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT
 from splitbrain.harness.faults.step import FINAL_RESTART_ID
 from splitbrain.harness.record.run_log import create_empty_run_log
-from splitbrain.harness.runner.run_log_file import load_history_into_run_log
+from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -39,6 +41,7 @@ NODES = ("n1", "n2", "n3")
 HEAL_SECONDS = 4
 TIMEOUT_SECONDS = 2
 RUN_SECONDS = 6
+DEAD_CLUSTER = "liveness/reads/internal error"
 
 
 def kill(start_seconds, end_seconds, number=1):
@@ -90,19 +93,35 @@ class Store(FakeCluster):
         self._schedule_report(seconds * SECOND, end)
 
 
-def record(store, faults=None, *, declared=TIMEOUT_SECONDS, workload="register", load=None, seconds=RUN_SECONDS):
+def record(
+    store, faults=None, *, declared=TIMEOUT_SECONDS, workload="register", load=None, seconds=RUN_SECONDS, clients=6
+):
     faults = (kill(HEAL_SECONDS - 1, HEAL_SECONDS),) if faults is None else faults
     plan = Plan(
-        nodes=3, seconds=seconds, rate=60.0, concurrency=6, faults=(), scheduled_faults=faults,
+        nodes=3, seconds=seconds, rate=60.0, concurrency=clients, faults=(), scheduled_faults=faults,
         workloads=tuple(workload.split(",")), recovery_seconds=TIMEOUT_SECONDS,
     )  # fmt: skip
     log, recording = create_empty_run_log(plan, faults), MemoryRecording()
     log.recovery.declared_timeout_seconds = declared
     loop = create_run_loop_state(plan, store, recording, log, SilentProgress())
-    loop.measure_load = load and (lambda: load)
     run_all_test_phases(loop)
     log.history = recording.events
+    if load:
+        set_load(log, lambda _: load)
     return log
+
+
+def set_load(log, load_at, own_share=0.0, nodes=NODES):
+    """The nodes are always ready to run, and share each core with `load_at(seconds) - 1` other threads."""
+    log.machine.cpu_waits = [
+        CpuWait(at * SECOND, (at + 1) * SECOND, dict.fromkeys(nodes, 1 - 1 / load_at(at)), own_share)
+        for at in range(200)
+        if load_at(at) > 1
+    ]
+
+
+def set_stall(log, seconds):
+    log.machine.worst_stall_ns, log.machine.stalls = 3 * SECOND, [(seconds * SECOND, (seconds + 3) * SECOND)]
 
 
 def judge(misbehave, *arguments, port_seconds=0, exits=(), **settings):
@@ -229,7 +248,7 @@ def test_nothing_is_presumed_of_a_history_without_answers():
 @pytest.mark.parametrize("loads, failures", [((3.0, 1.0), ["operation"]), ((3.0, 3.0), [])])
 def test_machine_explains_timeouts_since_an_early_fault_only_while_it_is_busy(loads, failures):
     log = record(Store(fail_share(0.7, lambda node: error(node, "timeout"), start=0)), EARLY_KILL)
-    log.machine.loads = [(0, loads[0])] * 100 + [(at * SECOND, loads[1]) for at in range(2, 60)]
+    set_load(log, lambda at: loads[at >= 1])
     assert [each.rule for each in analyze_run(log).findings if each.is_failure] == failures
 
 
@@ -245,8 +264,9 @@ def test_timeouts_accuse_nobody():
     assert judge(fail_share(0.6, lambda node: error(node, "timeout"))) == "inconclusive liveness/operation/write"
 
 
-def test_busy_machine_explains_no_errors():
-    assert judge(fail_share(0.8), load=3.0) == "violation liveness/operation/write"
+@pytest.mark.parametrize("load, outcome", [(1.5, "violation"), (10, "inconclusive")])
+def test_busy_machine_explains_no_lasting_errors_but_a_starved_store_is_not_accused(load, outcome):
+    assert judge(fail_share(0.8), load=load) == f"{outcome} liveness/operation/write"
 
 
 @pytest.mark.parametrize("workload", ["register", "txn-list-append"])
@@ -282,7 +302,7 @@ def test_node_that_refuses_is_not_blamed_if_the_nodes_took_turns():
 
 
 def test_node_that_never_opens_its_port_is_a_violation():
-    assert judge(fail_at_n2(unreachable), port_seconds=1000) == "violation liveness/reads"
+    assert judge(fail_at_n2(unreachable), port_seconds=1000) == "violation liveness/reads/node"
 
 
 @pytest.mark.parametrize(
@@ -300,75 +320,53 @@ def test_late_restart_counts_although_the_others_serve(port_seconds, settings, e
     assert judge(misbehave, port_seconds=port_seconds, **settings) == expected
 
 
-@pytest.mark.parametrize("cpu_share, failures", [(0.2, []), (0.01, ["slow"])])
-def test_busy_machine_explains_a_late_restart_only_if_the_node_was_working(cpu_share, failures):
-    log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5), load=4.0)
-    log.nodes.resource_samples = [{"t": at * SECOND, "node": "n2", "cpu_seconds": at * cpu_share} for at in range(20)]
+@pytest.mark.parametrize("waiting_nodes, failures", [(["n2"], []), (["n1", "n3"], ["slow"])])
+def test_busy_machine_explains_a_late_restart_only_if_that_node_has_waited(waiting_nodes, failures):
+    log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5))
+    set_load(log, lambda _: 4.0, nodes=waiting_nodes)
     analysis = analyze_run(log)
-    assert (analysis.outcome, [each.rule for each in analysis.findings if each.is_failure]) == (
-        "inconclusive",
-        failures,
-    )
-
-
-class StallingStore(Store):
-    """The machine stands still once, for three seconds."""
-
-    def __init__(self, stall_seconds, *arguments):
-        super().__init__(*arguments)
-        self.stall_ns = stall_seconds * SECOND
-
-    def poll(self, deadline_ns):
-        if self.now() < self.stall_ns:
-            return super().poll(deadline_ns)
-        self.stall_ns, reports = math.inf, []
-        while self.now() < deadline_ns + 3 * SECOND:
-            reports += super().poll(deadline_ns + 3 * SECOND)
-        return reports
+    assert analysis.outcome == "inconclusive"
+    assert [each.rule for each in analysis.findings if each.is_failure] == failures
 
 
 @pytest.mark.parametrize("stall_seconds, failures", [(1, ["slow"]), (14, []), (21, []), (28, ["slow"])])
 def test_stall_explains_a_late_restart_only_if_it_was_near(stall_seconds, failures):
-    log = record(
-        StallingStore(stall_seconds, fail_at_n2(unreachable, start=19, end=25), 5), (kill(19, 20),), seconds=34
-    )
+    log = record(Store(fail_at_n2(unreachable, start=19, end=25), 5), (kill(19, 20),), seconds=34)
+    set_stall(log, stall_seconds)
     assert [each.rule for each in analyze_run(log).findings if each.is_failure] == failures
     log.machine.stalls = []  # as in a run log of release 1.2
     assert not any(each.is_failure for each in analyze_run(log).findings)
 
 
-def record_restart_behind_another_fault(stall_seconds=math.inf):
+def record_restart_behind_another_fault():
     """n2 is restarted at 5 s and opens its port at 19 s, but its time counts only from the other heal at 14 s."""
 
-    class LateNode(StallingStore):
+    class LateNode(Store):
         def heal(self, fault):
             self.port_seconds = 14 if fault == "kill-1" else 0
             super().heal(fault)
 
     faults = kill(4, 5), replace(kill(4, 14, number=2), targets=("n3",))
-    return record(LateNode(stall_seconds, fail_at_n2(unreachable, end=19)), faults, seconds=30)
+    return record(LateNode(fail_at_n2(unreachable, end=19)), faults, seconds=30)
 
 
 def test_stall_explains_a_late_restart_that_had_to_wait_for_another_fault():
-    analysis = analyze_run(record_restart_behind_another_fault(stall_seconds=15))
+    set_stall(log := record_restart_behind_another_fault(), 15)
+    analysis = analyze_run(log)
     assert (analysis.outcome, any(each.is_failure for each in analysis.findings)) == ("inconclusive", False)
 
 
 @pytest.mark.parametrize("busy_seconds, outcome", [(range(14, 20), "inconclusive"), (range(5, 11), "violation")])
 def test_load_explains_a_late_restart_only_if_it_fell_into_the_time_that_counts(busy_seconds, outcome):
     log = record_restart_behind_another_fault()
-    log.machine.loads = [(at * SECOND, 4.0 if at in busy_seconds else 0.5) for at in range(30)]
+    set_load(log, lambda at: 4.0 if at in busy_seconds else 0.5)
     assert analyze_run(log).outcome == outcome
 
 
-@pytest.mark.parametrize("own_load, failures", [(0.5, []), (3.5, ["slow"])])
-def test_store_that_spins_does_not_excuse_itself(tmp_path, own_load, failures):
-    log = record(Store(fail_share(1, end=HEAL_SECONDS + 5)), load=4.0, seconds=12)
-    samples = [{"t": at * SECOND, "node": "n2", "load": own_load} for at in range(20)]
-    for name, lines in (("history", log.history), ("cluster", samples)):
-        (tmp_path / f"{name}.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(lines))
-    (tmp_path / "nodes").mkdir()
-    load_history_into_run_log(tmp_path, log)
+@pytest.mark.parametrize("own_share, failures", [(0.1, []), (0.9, ["slow"])])
+def test_store_that_spins_does_not_excuse_itself(own_share, failures):
+    log = record(Store(fail_share(1, end=HEAL_SECONDS + 5)), seconds=12)
+    set_load(log, lambda _: 4.0, own_share)
     analysis = analyze_run(log)
     assert analysis.outcome == "inconclusive"
     assert [each.rule for each in analysis.findings if each.is_failure] == failures
@@ -392,12 +390,12 @@ def test_final_read_that_never_worked_accuses_only_a_store_that_has_stopped(kind
     def misbehave(request, node, seconds):
         return error(node) if request.f in kinds and (request.f == "members" or seconds > HEAL_SECONDS) else None
 
-    assert judge(misbehave, workload="set") == f"{outcome} liveness/reads"
+    assert judge(misbehave, workload="set") == f"{outcome} {DEAD_CLUSTER}"
 
 
 def test_exits_do_not_explain_an_outage_once_their_nodes_are_back():
     outage = fail_share(1, kinds=("read", "write", "cas"))
-    assert judge(outage, (), exits=[("n2", 1), ("n3", 1)]) == "violation exit/FATAL harmless liveness/reads"
+    assert judge(outage, (), exits=[("n2", 1), ("n3", 1)]) == f"violation exit/FATAL harmless {DEAD_CLUSTER}"
 
 
 def test_exits_explain_an_outage_while_they_keep_their_nodes_down():
@@ -431,7 +429,7 @@ def test_crash_loop_of_one_node_does_not_hide_a_key_that_nobody_reads():
         return error(node) if request.f == "read" and request.key == keys[0] and seconds > RUN_SECONDS else None
 
     verdict = judge(either(fail_at_n2(unreachable), lose_key), (), exits=crash_loop(HEAL_SECONDS))
-    assert verdict.split()[3:] == ["liveness/reads"]
+    assert verdict.split()[3:] == ["liveness/reads/key/internal", "error"]
 
 
 def stick_first_key():
@@ -460,7 +458,7 @@ def test_lasting_failure_does_not_hide_a_late_restart(make_other, name):
 
 def test_slump_of_one_kind_does_not_hide_a_node_that_refuses_or_a_stuck_key():
     misbehave = either(fail_at_n2(refusal), stick_first_key(), fail_share(1, kinds=("cas",)))
-    assert judge(misbehave) == "violation liveness/operation/cas liveness/node/updates liveness/node/reads liveness/key"
+    assert judge(misbehave) == "violation liveness/key liveness/operation/cas liveness/node/updates liveness/node/reads"
 
 
 @pytest.mark.parametrize("kinds, name", [(("append",), "liveness/updates"), (("write",), "liveness/operation/write")])
@@ -473,7 +471,7 @@ def test_failure_of_one_workload_does_not_hide_that_of_another(kinds, name):
 
 def test_timeouts_that_the_machine_explains_do_not_hide_errors_of_another_kind():
     log = record(Store(either(fail_share(0.6, lambda node: error(node, "timeout")), fail_share(1, kinds=("cas",)))))
-    log.machine.loads = [(at * SECOND, 1.0 if at < HEAL_SECONDS else 3.0) for at in range(60)]
+    set_load(log, lambda at: 1.0 if at < HEAL_SECONDS else 3.0)
     assert [each.part for each in analyze_run(log).findings if each.is_failure] == ["cas"]
 
 
@@ -488,7 +486,7 @@ def test_keys_do_not_count_as_stuck_if_all_writes_fail():
 
 def test_timeouts_that_the_machine_explains_do_not_hide_a_member_that_is_down():
     log = record(Store(fail_share(0.7, lambda node: error(node, "timeout"))))
-    log.machine.loads = [(at * SECOND, 1.0 if at < HEAL_SECONDS else 3.0) for at in range(60)]
+    set_load(log, lambda at: 1.0 if at < HEAL_SECONDS else 3.0)
     log.nodes.down = ["n3"]
     assert [each.rule for each in analyze_run(log).findings if each.is_failure] == ["down"]
 
@@ -521,7 +519,7 @@ def test_store_that_refuses_from_the_start_is_unexplained():
 @pytest.mark.parametrize("earlier_load, failures", [(1.0, []), (3.0, ["operation"])])
 def test_machine_explains_timeouts_only_if_it_has_become_busier(text, earlier_load, failures):
     log = record(Store(fail_share(0.7, lambda node: error(node, text))))
-    log.machine.loads = [(at * SECOND, earlier_load if at < HEAL_SECONDS else 3.0) for at in range(60)]
+    set_load(log, lambda at: earlier_load if at < HEAL_SECONDS else 3.0)
     analysis = analyze_run(log)
     assert (analysis.outcome, [each.rule for each in analysis.findings if each.is_failure]) == (
         "inconclusive",
@@ -543,7 +541,7 @@ def test_node_that_hangs_after_a_late_exit_gets_the_overtime():
     def misbehave(_request, node, seconds):
         return None if node == "n1" else unreachable(node) if node == "n2" and seconds >= 5 else refusal(node)
 
-    assert judge(misbehave, (), exits=[("n2", 5)]) == "violation exit/FATAL harmless liveness/reads"
+    assert judge(misbehave, (), exits=[("n2", 5)]) == "violation exit/FATAL harmless liveness/reads/node"
 
 
 def test_replayed_cas_that_mismatches_under_faults_has_been_answered():
@@ -631,3 +629,82 @@ def test_analysis_judges_liveness_anew():
     assert analyze_run(log).outcome == "violation"
     log.recovery.declared_timeout_seconds = 10
     assert analyze_run(log).outcome == "pass"
+
+
+def no_reads_at_n2(request, node, seconds):
+    return error(node) if node == "n2" and request.f == "read" and seconds > HEAL_SECONDS else None
+
+
+def test_node_without_reads_does_not_hide_that_no_node_serves_updates():
+    misbehave = either(no_reads_at_n2, fail_share(1, kinds=("write", "cas")))
+    assert judge(misbehave) == "violation liveness/reads/node/internal error liveness/updates"
+
+
+def test_dead_cluster_is_one_entry_and_its_parts_are_kept():
+    analysis = analyze_run(record(Store(fail_share(1, kinds=("read", "write", "cas")))))
+    assert [compute_finding_signature(each) for each in analysis.findings if each.is_failure] == [DEAD_CLUSTER]
+    parts = {each.signature for each in analysis.lowered if each.part_of == DEAD_CLUSTER}
+    assert {"liveness/updates", "liveness/operation/write", "liveness/node/reads"} <= parts
+
+
+def test_unexplained_delay_does_not_replace_a_shorter_proved_one():
+    doubtful = fail_share(1, rejection, ("cas",), start=4, end=14)
+    proved = fail_share(1, kinds=("read", "write", "cas"), start=20, end=27)
+    analysis = analyze_run(record(Store(either(doubtful, proved)), (kill(3, 4), kill(19, 20, number=2)), seconds=32))
+    assert [each.outcome for each in analysis.findings if each.rule == "slow"] == ["violation", "inconclusive"]
+    assert ("unexplained", "conflicts") in [(each.to, each.rule) for each in analysis.lowered]
+
+
+@pytest.mark.parametrize("share, outcome", [(0.7, "inconclusive"), (0.995, "violation")])
+def test_timeouts_that_end_are_slowness_only_while_answers_keep_coming(share, outcome):
+    misbehave = fail_share(share, lambda node: error(node, "timeout"), ("read", "write", "cas"), end=20)
+    assert judge(misbehave, seconds=24) == f"{outcome} liveness/slow"
+
+
+def test_timeouts_that_the_machine_explains_do_not_hide_errors_of_the_same_kind():
+    log = record(Store(either(fail_share(0.6, lambda node: error(node, "timeout")), fail_share(1))))
+    set_load(log, lambda at: 1.0 if at < HEAL_SECONDS else 1.8)
+    assert analyze_run(log).outcome == "violation"
+
+
+@pytest.mark.parametrize("part, outcome", [("", "violation"), ("lag", "infrastructure")])
+def test_full_disk_explains_a_lag_but_no_replicas_that_differ(part, outcome):
+    log = record(Store(lambda *_: None))
+    log.findings.append(Finding("violation", "replicas", part=part, evidence="n1 and n2 differ in key r1"))
+    log.machine.was_disk_full = True
+    assert analyze_run(log).outcome == outcome
+
+
+def test_run_that_ends_early_says_what_it_has_not_checked_and_keeps_a_proved_delay():
+    log = record(Store(fail_share(1, kinds=("read", "write", "cas"), end=9)), seconds=12)
+    log.ending.interrupted, log.ending.completed = True, False
+    analysis = analyze_run(log)
+    assert (analysis.outcome, analysis.skipped_checks[0].check) == ("violation", "liveness")
+
+
+def find_unread_failure(misbehave):
+    (finding,) = (each for each in analyze_run(record(Store(misbehave))).findings if each.is_failure)
+    return identify(finding)
+
+
+def test_new_mark_of_a_dead_key_covers_no_dead_cluster_but_an_earlier_one_covers_both():
+    keys = []
+
+    def lose_key(request, node, seconds):
+        keys.append(request.key)
+        return error(node) if request.key == keys[0] and seconds > HEAL_SECONDS else None
+
+    key, cluster = find_unread_failure(lose_key), find_unread_failure(fail_share(1, kinds=("read", "write", "cas")))
+    assert key.signature == "liveness/reads/key/internal error"
+    new = KnownFailure(key.signature, format=MarkFormat.CRASH_SITES)
+    assert (new.match(key, "kv"), new.match(cluster, "kv")) == (Match.SAME, Match.DIFFERENT)
+    for is_unexplained in (False, True):
+        earlier = KnownFailure("liveness/reads", unexplained=is_unexplained, format=MarkFormat.CRASH_SITES)
+        seen = (replace(each, is_unexplained=is_unexplained) for each in (key, cluster))
+        assert {earlier.match(each, "kv") for each in seen} == {Match.SAME}
+
+
+@pytest.mark.parametrize("text, signature", [("timeout", ""), ("connect-failed", ""), ("no table 7", "/no table #")])
+def test_only_a_specific_error_of_the_clients_names_an_outage(text, signature):
+    misbehave = fail_share(1, lambda node: error(node, text), ("read", "write", "cas"))
+    assert find_unread_failure(misbehave).signature == f"liveness/reads{signature}"

@@ -161,13 +161,13 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
     "last_served, silent, checks",
     [
         (20, "n2", ["log"]),
-        (30, "n2", ["liveness", "log"]),
+        (30, "n2", ["log"]),
         (2, "n2", ["liveness", "log"]),
         (20, "n1 n2", ["liveness", "log"]),
     ],
-    ids=["halted", "served on", "stuck before", "another node too"],
+    ids=["halted", "served a while longer", "stuck before", "another node too"],
 )
-def test_panic_explains_only_the_outage_that_begins_with_it(run, last_served, silent, checks):
+def test_panic_explains_only_a_later_outage_of_its_node(run, last_served, silent, checks):
     read = {"process": 0, "f": "read", "key": "r0", "workload": "register", "node": "n2", "t": last_served * SECOND}
     run.log.history = [
         {**read, "value": None, "i": index, "type": phase} for index, phase in enumerate(("invoke", "ok"))
@@ -179,13 +179,26 @@ def test_panic_explains_only_the_outage_that_begins_with_it(run, last_served, si
     assert sorted(finding.check for finding in run.analyze_findings()) == checks
 
 
-def test_panic_that_another_node_has_outlived_explains_no_outage(run):
-    read = {"process": 0, "f": "read", "key": "r0", "workload": "register", "node": "n1", "t": 9 * SECOND}
-    run.log.history = [{**read, "value": None, "i": i, "type": phase} for i, phase in enumerate(("invoke", "ok"))]
+@pytest.mark.parametrize("reason", ["restarted", "excused"])
+def test_panic_explains_no_outage_after_a_restart_or_if_it_is_excused(run, reason):
     run.log.final.unresponsive_nodes = [("register", "n2")]
-    for node in ("n1", "n2"):
-        run.write_output(node, 1, "thread 'metrics' panicked at src/a.rs:1:2:\nindex out of bounds: 3\n")
-    assert sorted(finding.check for finding in run.analyze_findings()) == ["liveness", "log"]
+    run.write_output("n2", 1, PANIC)
+    if reason == "restarted":
+        run.exit_node("n2", 5, "INFO serving\n" * 30, crashed=True, code=0, output=[])
+        run.log.operations.completions.append((60 * SECOND, "register", "read", "fail"))
+    findings = run.analyze_findings(expected_crashes=("has a gap",) if reason == "excused" else ())
+    assert "liveness" in [finding.check for finding in findings if finding.is_violation]
+
+
+@pytest.mark.parametrize(
+    "exited, last_exit_seconds, is_reported", [("n1 n2", 95, False), ("n1 n2", 1, True), ("n1", 95, True)]
+)
+def test_exits_explain_an_outage_only_while_they_keep_a_majority_down(run, exited, last_exit_seconds, is_reported):
+    run.log.final.unresponsive_nodes = [("register", node) for node in ("n1", "n2", "n3")]
+    run.log.operations.completions.append((100 * SECOND, "register", "read", "fail"))
+    for node in exited.split():
+        run.exit_node(node, last_exit_seconds, PANIC, crashed=True)
+    assert ("liveness" in [finding.check for finding in run.analyze_findings()]) == is_reported
 
 
 @pytest.mark.parametrize("is_healed, outcome", [(True, "violation"), (False, "inconclusive")])
@@ -201,7 +214,8 @@ def test_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
     assert finding.outcome == outcome
     assert finding.lines[:2] == ["n2 runs, but does not serve", "its first error: [WRN] Error decrypting stream 7"]
     if is_healed:
-        assert compute_violation_signatures([finding]) == ("liveness/reads/[WRN] Error decrypting stream #",)
+        assert compute_violation_signatures([finding]) == ("liveness/reads/node",)
+        assert finding.signature_in_1_3 == "liveness/reads/[WRN] Error decrypting stream #"
 
 
 @pytest.mark.parametrize(
@@ -256,7 +270,10 @@ def test_run_is_inconclusive_if_the_node_with_a_flipped_bit_never_serves_again(r
 def test_flipped_bit_on_one_node_does_not_excuse_another_unresponsive_node(run):
     run.add_fault("rot", "n1", 3, 5)
     run.log.final.unresponsive_nodes = [("register", "n1"), ("register", "n2")]
-    assert [(finding.outcome, finding.check) for finding in run.analyze_findings()] == [("violation", "liveness")]
+    assert [(each.outcome, each.check) for each in run.analyze_findings()] == [
+        ("violation", "liveness"),
+        ("inconclusive", "silent"),
+    ]
 
 
 def test_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run):
@@ -266,7 +283,10 @@ def test_flipped_bit_on_one_node_does_not_excuse_keys_that_no_node_can_read(run)
         ["k"],
         2,
     )
-    assert [(finding.outcome, finding.check) for finding in run.analyze_findings()] == [("violation", "liveness")]
+    assert [(each.outcome, each.check) for each in run.analyze_findings()] == [
+        ("violation", "liveness"),
+        ("inconclusive", "silent"),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -353,10 +373,13 @@ def test_another_io_error_of_rust_is_not_the_same_violation(run):
     assert not has_repeat(identify(first), [second])
 
 
-@pytest.mark.parametrize("cluster, outcome", [("local", "infrastructure"), ("external", "violation")])
-def test_full_disk_excuses_only_nodes_that_keep_their_data_on_it(run, cluster, outcome):
+@pytest.mark.parametrize(
+    "cluster, text, outcome",
+    [("local", FULL_DISK_PANIC, "infrastructure"), ("local", NIL, "inconclusive"), ("external", NIL, "violation")],
+)
+def test_full_disk_excuses_only_crashes_that_name_it_on_nodes_that_use_it(run, cluster, text, outcome):
     run.log.plan, run.log.machine.was_disk_full = replace(run.log.plan, cluster=cluster), True
-    run.write_output("n2", 1, NIL)
+    run.write_output("n2", 1, text)
     assert [finding.outcome for finding in run.analyze_findings()] == [outcome]
 
 
@@ -382,7 +405,7 @@ def test_routine_warning_does_not_name_a_node_that_does_not_serve(run, later, na
     run.log.final.unresponsive_nodes = [("register", "n2")]
     run.write_output("n2", 2, f'[WARN] no previous entry: error="not found"\n{later}')
     (finding,) = run.analyze_findings()
-    assert finding.part == name
+    assert finding.signature_in_1_3 == f"liveness/reads/{name}".removesuffix("/")
     assert "no previous entry" in finding.earlier_error
 
 

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import itertools
 import re
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze
-from splitbrain.harness.analysis.crashes import CrashCheck
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
-from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import OUTCOMES, Finding, worst_outcome
@@ -36,7 +35,6 @@ from splitbrain.workloads.catalog import WORKLOADS
 NODES = ("n1", "n2", "n3", "n4", "n5")
 PLAN = Plan()
 KINDS = tuple((name, f) for name in PLAN.workloads for f in WORKLOADS[name].kinds)
-NO_CRASHES = CrashCheck([], [], [], has_ended_run=False, logged=[])
 
 
 def make_passing_log() -> RunLog:
@@ -69,6 +67,14 @@ def make_passing_log() -> RunLog:
     return log
 
 
+def collect_findings(log: RunLog, verdicts: dict[str, Verdict], raft: RaftCheck) -> list[Finding]:
+    with (
+        patch.object(analyze, "_check_histories", lambda *_: verdicts),
+        patch.object(analyze, "check_raft_events", lambda _: raft),
+    ):
+        return analyze.analyze_run(log).findings
+
+
 def decide_outcome(
     log: RunLog, verdicts: dict[str, tuple[str, str]] | None = None, raft: RaftCheck | None = None
 ) -> tuple[str, str]:
@@ -76,9 +82,7 @@ def decide_outcome(
         name: Verdict(verdict=verdict, explanation=explanation, reason=explanation)
         for name, (verdict, explanation) in (verdicts or {}).items()
     }
-    findings = analyze._collect_findings(
-        log, raft or RaftCheck(), evaluate_pass_criteria(log), checker_verdicts, SlumpDetector(log), NO_CRASHES
-    )
+    findings = collect_findings(log, checker_verdicts, raft or RaftCheck())
     return worst_outcome(finding.outcome for finding in findings), "\n".join(format_findings_as_lines(findings))
 
 
@@ -478,10 +482,8 @@ def test_failed_heal_is_reported_even_if_all_reads_succeeded() -> None:
     assert decide_outcome(log)[0] == "infrastructure"
 
 
-@pytest.mark.parametrize(
-    "check, expected_outcome", [("trouble", "infrastructure"), ("exit", "infrastructure"), ("assertion", "violation")]
-)
-def test_other_failure_prevents_a_liveness_violation(check: str, expected_outcome: str) -> None:
+@pytest.mark.parametrize("check, expected_outcome", [("exit", "infrastructure"), ("assertion", "violation")])
+def test_failure_that_ended_the_run_prevents_a_liveness_violation(check: str, expected_outcome: str) -> None:
     log = make_passing_log()
     log.final.unread_keys = ["r4"]
     log.findings = [Finding(expected_outcome, check, evidence="n3: assertion failed: two leaders")]
@@ -539,12 +541,10 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
         ending=Ending(completed=True),
     )
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
-    findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking}, SlumpDetector(log), NO_CRASHES)
+    findings = collect_findings(log, {"g-set": lacking}, RaftCheck())
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
     assert {finding.promise for finding in findings if finding.is_violation} == {"eventually consistent"}
-    assert format_findings_as_lines(
-        analyze._collect_findings(log, RaftCheck(), [], {}, SlumpDetector(log), NO_CRASHES)
-    )[0].startswith("eventually consistent; ")
+    assert format_findings_as_lines([analyze._pass_finding(log)])[0].startswith("eventually consistent; ")
 
 
 def test_any_success_counts_during_partitions_if_the_workload_never_reads() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import queue
 import signal
 import socket
@@ -24,6 +26,7 @@ from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from tests.support.source_tree import ROOT
 
 
 class RecordingAdapterCaller:
@@ -132,3 +135,51 @@ def test_second_run_against_the_same_store_finds_no_violation(tmp_path):
     for result in results:
         assert result.operations["ok"] > 0
         assert result.outcome in {Outcome.PASS, Outcome.INCONCLUSIVE}, result.reasons
+
+
+FAILING_KILL = """
+import os, signal, subprocess, sys
+from pathlib import Path
+from tests.support.harness import failing_store
+
+DATA = Path({data!r})
+
+
+def start_server(host, port):
+    command = [sys.executable, failing_store.__file__, host, str(port), ""]
+    server = subprocess.Popen(command, cwd=DATA, start_new_session=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    (DATA / "pid").write_text(str(server.pid))
+    return server
+
+
+class Store(failing_store.FailingStore):
+    recovery_timeout_seconds = 30
+
+    def kill(self, node):
+        os.kill(int((DATA / "pid").read_text()), signal.SIGKILL)
+        raise OSError("the control connection was lost")
+
+    def start(self, node):
+        start_server(node.host, node.port)
+"""
+
+
+@pytest.mark.slow
+def test_node_is_started_at_once_if_its_kill_has_worked_but_raised(tmp_path, splitbrain):
+    (data := tmp_path / "a/b").mkdir(parents=True)
+    source = FAILING_KILL.format(data=str(data))
+    (tmp_path / "adapter.py").write_text(f"import sys\nsys.path.append({str(ROOT)!r})\n{source}")
+    (tmp_path / "faults.json").write_text('[{"fault": "kill:n1", "at_seconds": 2, "duration_seconds": 1}]')
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    exec(source, adapter := {})  # noqa: S102
+    options = ["--cluster=external", f"--at=127.0.0.1:{port}", "--i-own=127.0.0.1", "--schedule=faults.json"]
+    with adapter["start_server"]("127.0.0.1", port):
+        try:
+            result = splitbrain("run", "--system=adapter.py", *options, "--time=10", "--rate=20", cwd=tmp_path)
+        finally:
+            os.kill(int((data / "pid").read_text()), signal.SIGKILL)
+    run = json.loads((tmp_path / "results/latest/run.json").read_text())
+    assert {finding["check"] for finding in run["findings"]} == {"requirement"}, result.stdout
+    assert "the control connection was lost" in run["caveats"][0]
+    assert all(floor["met"] for floor in run["floors"] if "final reads" in floor["name"])

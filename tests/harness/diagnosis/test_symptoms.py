@@ -7,9 +7,6 @@ from itertools import combinations, permutations
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.run_facts import collect_run_facts
-from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.damage import name_damage
 from splitbrain.harness.diagnosis.failure import find_group_signature
@@ -18,7 +15,6 @@ from splitbrain.harness.diagnosis.links import Link, RunFacts
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.diagnosis.symptoms import separate_symptoms
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
 
 FACTS = RunFacts(
@@ -187,27 +183,6 @@ def test_divergence_dates_from_a_dispute_that_shows_only_after_an_election(
     findings = [replace(parse_finding(text), proof=(0,), role=None) for text in texts]
     facts = replace(FACTS, responders={0: "n1"})
     assert {each.rule for each in separate_symptoms(name_damage(findings, facts), facts)[0]} == expected
-
-
-@pytest.mark.parametrize(
-    "exited, last_exit_seconds, unresponsive, signatures",
-    [
-        ("n1 n2", 95, "n1 n2 n3", "exit"),
-        ("n1 n2", 1, "n1 n2 n3", "exit liveness"),
-        ("n1", 95, "n1 n2 n3", "exit liveness"),
-        ("n1 n2", 95, "n3", "exit liveness"),
-    ],
-)
-def test_exits_explain_an_outage_only_while_they_keep_a_majority_down(
-    exited, last_exit_seconds, unresponsive, signatures
-):
-    findings = [*(f"exit {node} - 1-1" for node in exited.split()), "liveness n3 - 9-9"]
-    log = create_empty_run_log(Plan(nodes=3, faults=()), ())
-    log.final.unresponsive_nodes = [("register", node) for node in unresponsive.split()]
-    log.operations.completions = [(100 * SECOND, "register", "read", "fail")]
-    for node in exited.split():
-        log.record_exit(NodeEvent(node, "process-exited", 0, {"code": 1}), last_exit_seconds * SECOND)
-    assert list_signatures(",".join(findings), collect_run_facts(log, list(map(parse_finding, findings)))) == signatures
 
 
 def test_every_signature_is_kept_and_its_explanation_remains() -> None:

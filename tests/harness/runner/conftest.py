@@ -19,7 +19,6 @@ def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., R
     def run_on_cluster(fake: FakeCluster, *, with_report: bool = False, **options: Any) -> RunResult:
         """Runs a plan on the cluster. Tables and reports take most of the time, so they are written only on request."""
         monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
-        monkeypatch.setattr(real_cluster_session, "measure_load", lambda: 0.0)  # Its clock is not the machine's.
         plan = Plan(**{"seconds": 12.0, "rate": 50.0, "concurrency": 10, "out": str(tmp_path), **options})
         with monkeypatch.context() as patch:
             if not with_report:

@@ -8,9 +8,9 @@ import pytest
 import typer
 
 from splitbrain.harness import run_dir
-from splitbrain.harness.analysis import node_exits
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excuses import Judgment, Ruling
+from splitbrain.harness.analysis.review import node_exits
+from splitbrain.harness.analysis.review.excuses import Judgment, Ruling
 from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history, read_stored_run
 from splitbrain.harness.commands.report import regenerate_run_report
 from splitbrain.harness.config.plan import Plan

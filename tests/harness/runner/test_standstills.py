@@ -25,7 +25,8 @@ from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_campaign import run_fake_campaign
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
-PROVEN, UNPROVEN = {"liveness/reads": "violation"}, {"liveness/reads": "inconclusive"}
+SIGNATURE = "liveness/reads/no leader in term #"
+PROVEN, UNPROVEN = {SIGNATURE: "violation"}, {SIGNATURE: "inconclusive"}
 SLOW = {"liveness/slow": "inconclusive"}
 KNOWN = ["no leader in term #"]
 
@@ -33,7 +34,6 @@ KNOWN = ["no leader in term #"]
 @pytest.fixture
 def run_store(tmp_path, monkeypatch):
     """Returns the result and the length of a run whose store fails from its second second on."""
-    monkeypatch.setattr(real_cluster_session, "measure_load", lambda: 0.0)
     monkeypatch.setattr(result_files, "_write_tables_and_reports", lambda *_: None)
 
     def run(until=math.inf, error="no leader in term", is_spared=lambda _: False, plan=None, **options):

@@ -50,6 +50,7 @@ class FakeCluster:
         self.node_exit_interval_ns: int | None = None
         self.node_exits_under = ""  # n2 exits shortly after the first fault of this type starts.
         self.exit_events: list[NodeEvent] = []
+        self.cpu_waits = []
         self.exit_fields: dict[str, Any] = {}  # These fields are added to the `process-exited` event.
         self.interrupt_at_ns: int | None = None
         # A whole run also uses these parts of `RealCluster`. The fake nodes have no logs and no local data to compare.

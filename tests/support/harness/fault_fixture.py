@@ -231,6 +231,7 @@ class FaultFixture:
         assert implementation
         lifecycle.run_and_report_errors(
             lambda: implementation.run(lifecycle, self.context, FaultTargets(tuple(nodes), tuple(edges))),
+            self.context.nodes.values(),
             INFRASTRUCTURE_ERRORS,
             str,
             pytest.fail,

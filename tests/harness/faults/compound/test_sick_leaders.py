@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.excuses import CrashFacts, Ruling, judge_crash
+from splitbrain.harness.analysis.crashes import CrashFacts
+from splitbrain.harness.analysis.review.excuses import Ruling, judge_crash
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -17,6 +18,7 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.record.sick_periods import list_outages, list_sick_periods
+from splitbrain.harness.record.subjects import Machine
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_log_file import read_run_log
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
@@ -39,7 +41,7 @@ def run_faults(folder, **fields):
     plan = replace(plan, scheduled_faults=(HUNG_DISK, DEAF_LEADER), skip_adapter_check=True, out=str(folder), **fields)
     result = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
     log = read_run_log(Path(result.run))
-    log.machine.worst_stall_ns = 0
+    log.machine = Machine()
     return log
 
 
@@ -74,13 +76,17 @@ def test_wait_that_the_load_did_not_outlast_is_no_outage(stuck):
     assert not any("no update succeeded" in caveat for caveat in analysis.caveats)
 
 
-@pytest.mark.parametrize("doubt", ["machine stalled", "was not over", "no update at another node", "load ended"])
+def test_stall_makes_no_pass_of_a_broken_promise(stuck):
+    analysis = analyze_run(replace(stuck, machine=Machine(worst_stall_ns=3 * SECOND)))
+    assert (analysis.outcome, [each.rule for each in analysis.lowered]) == (Outcome.INCONCLUSIVE, ["machine"])
+
+
+@pytest.mark.parametrize("doubt", ["was not over", "no update at another node", "load ended"])
 def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stuck, doubt):
     end_ns = list_outages(stuck)[0].end_ns
     overlap = FaultProgress(DEAF_LEADER.id, FaultPhase.INSTALLED, end_ns - 1)
     at_leader = [op for op in stuck.operations.failed if all(attempt.node == "n1" for attempt in op.attempts)]
     log = {
-        "machine stalled": replace(stuck, machine=replace(stuck.machine, worst_stall_ns=3 * SECOND)),
         "was not over": replace(stuck, faults=replace(stuck.faults, steps=[*stuck.faults.steps, overlap])),
         "no update at another node": replace(stuck, operations=replace(stuck.operations, failed=at_leader)),
         "load ended": replace(stuck, times=replace(stuck.times, load_end_ns=end_ns)),
@@ -165,7 +171,7 @@ def test_leader_may_exit_when_its_disk_hangs(tmp_path):
 def test_outage_is_no_violation_if_the_other_nodes_cannot_serve_alone(tmp_path):
     analysis = analyze_run(run_shared_store(tmp_path, "mode=fixed"))
     assert analysis.outcome == Outcome.PASS
-    assert "nor once it was cut off" in analysis.caveats[0]
+    assert "none did once it was cut off" in analysis.caveats[0]
 
 
 @pytest.mark.thorough

@@ -2,7 +2,7 @@
 
 A *look-alike* is a correct behaviour that resembles a broken one. It must pass, so that no rule can catch the broken
 one by accusing both. The expectations are model-labelled, from the rules in `harness/analysis/liveness.py` and
-`harness/analysis/excuses.py`. Change one only together with such a rule.
+`harness/analysis/review/excuses.py`. Change one only together with such a rule.
 """
 
 from typing import NamedTuple

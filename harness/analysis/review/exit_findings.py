@@ -17,19 +17,20 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.corrupted_nodes import make_finding_for_corrupted_node
 from splitbrain.harness.analysis.crash_signatures import add_crash_details
-from splitbrain.harness.analysis.excuses import (
+from splitbrain.harness.analysis.review.excuses import (
     Ruling,
     advise_on_unexplained_crash,
     replace_special_characters,
     suggest_pattern,
 )
-from splitbrain.harness.analysis.failed_starts import list_failed_starts, may_be_waiting
-from splitbrain.harness.analysis.node_exits import JudgedExit, NodeExits, sign_exit
+from splitbrain.harness.analysis.review.failed_starts import list_failed_starts, may_be_waiting
+from splitbrain.harness.analysis.review.node_exits import JudgedExit, NodeExits, sign_exit
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describe_crashes, is_first_start_crash
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS
+from splitbrain.harness.nodes.crashes.exit_reader import SIGNAL_REPORT
 from splitbrain.harness.nodes.output import summarize_node_output
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.record.calm_periods import find_nodes_down_by_exits
@@ -81,6 +82,7 @@ def list_excused_exits(exits: NodeExits) -> Iterator[ExcusedCrash]:
                 excuse,
                 stack=finding.stack,
                 former_signatures=finding.former_signatures,
+                rule=each.judgment.rule,
             )
 
 
@@ -146,8 +148,10 @@ def _make_finding(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) ->
 
 
 def _suggest_declaration(judged: JudgedExit) -> str:
-    if judged.crash.gist:
-        return suggest_pattern(mask_secrets(judged.crash.message))
+    """A signal's number is no cause, and would match every crash with that signal."""
+    if judged.crash.gist and not SIGNAL_REPORT.fullmatch(judged.crash.message):
+        line = judged.facts.line if judged.facts.line.startswith("{") else judged.crash.message
+        return suggest_pattern(mask_secrets(line))
     return f"^{replace_special_characters(judged.name)}$"
 
 
@@ -159,6 +163,8 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
         headline = f"a process of {node} crashed, and the node went on"
     elif facts.is_at_shutdown:
         headline = f"{node} crashed when it was stopped at the end of the run"
+    elif judged.fields.get("was_cut_short"):
+        headline = f"{node} crashed, and was killed inside its crash handler"
     elif not stayed_down:
         headline = f"{node} exited unexpectedly" if facts.has_served else f"{node} exited while it was starting"
     elif is_failed_start or node in log.nodes.abandoned:
@@ -174,7 +180,12 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
         if judged.at_ns >= 0 and not log.nodes.startup_failure
         else "before the load"
     )
-    lines.append(f"exit status {judged.fields.get('code')} {when}")
+    status = (
+        f"it reported signal {facts.exit_signal}"
+        if "was_cut_short" in judged.fields
+        else f"exit status {judged.fields.get('code')}"
+    )
+    lines.append(f"{status} {when}")
     if facts.exit_signal in CRASH_SIGNALS:
         lines[-1] += f" ({signal.Signals(facts.exit_signal).name})"
     exit_count = sum(each.node == node and each.facts.is_worker == facts.is_worker for each in exits)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from itertools import filterfalse, takewhile
+from itertools import takewhile
 from typing import Any
 
 import msgspec
@@ -16,16 +16,13 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_exit, name_gist, name_site
-from splitbrain.harness.analysis.excuses import CrashFacts, Judgment, Ruling, judge_crash
-from splitbrain.harness.analysis.released_signatures import add_released_exit_names, drop_rust_backtraces
+from splitbrain.harness.analysis.crashes import CrashFacts, read_exit
+from splitbrain.harness.analysis.released_signatures import add_released_exit_names
+from splitbrain.harness.analysis.review.excuses import NOT_UP, Judgment, Ruling, judge_crash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.event_kinds import EventKind
-from splitbrain.harness.nodes.crash_kinds import find_exit_signal
-from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
-from splitbrain.harness.nodes.error_lines import is_mild
-from splitbrain.harness.nodes.output import find_lead_in, quote_exit
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.fault_history import find_removed_nodes
 from splitbrain.harness.record.run_log import CRASH_LOOP_EXITS, RunLog
@@ -46,7 +43,7 @@ class JudgedExit(msgspec.Struct, frozen=True):
 
     @property
     def at_ns(self) -> int:
-        return self.facts.at_ns
+        return self.recorded.at_ns
 
     @property
     def name(self) -> str:
@@ -118,7 +115,7 @@ class NodeExits:
     def find_crash_looping_nodes(self, since_ns: int) -> set[str]:
         if len(self.log.nodes.recorded_exits) < CRASH_LOOP_EXITS:  # The loop asks at each of its turns.
             return set()
-        nodes = [each.node for each in self if each.facts.at_ns >= since_ns and each.is_node_crash]
+        nodes = [each.node for each in self if each.at_ns >= since_ns and each.is_node_crash]
         return {node for node in nodes if nodes.count(node) >= CRASH_LOOP_EXITS}
 
     def has_ended_run(self) -> bool:
@@ -142,33 +139,15 @@ def _judge_exit(log: RunLog, recorded: RecordedExit) -> JudgedExit:
     past = replace(
         log,
         faults=replace(log.faults, steps=log.faults.steps[: recorded.step_count]),
-        nodes=replace(log.nodes, refused_starts=recorded.refused_starts, failover_seconds=recorded.failover_seconds),
+        nodes=replace(
+            log.nodes,
+            recorded_exits=list(takewhile(lambda each: each is not recorded, log.nodes.recorded_exits)),
+            refused_starts=recorded.refused_starts,
+            failover_seconds=recorded.failover_seconds,
+        ),
     )
-    event, crash = recorded.event, read_crash(recorded.event.fields)
-    fields = event.fields
-    last_lines = drop_rust_backtraces(fields).get("last_lines", [])
-    last_lines = [*filterfalse(is_mild, last_lines[:-1]), *last_lines[-1:]]
-    assertion = get_store_specific_checks(log.plan.system).classify_exit(fields.get("code"), last_lines)
-    fails_fast, at_start = fields.get("fails_fast", False), fields.get("at_start")
-    # `crashed` is never set under `fails_fast`.
-    has_served = fields.get("crashed", event.kind != EventKind.FAILED_OPENING) or (fails_fast and at_start is False)
-    facts = CrashFacts(
-        node=event.node,
-        at_ns=recorded.at_ns,
-        kind=CrashKind.ASSERTION if assertion else crash.kind,
-        message=quote_exit(fields),
-        name=name_exit(crash, fields.get("code")),
-        name_in_1_2=name_exit(crash.as_in_1_2(), fields.get("code")),
-        lead_in=find_lead_in(fields),
-        exit_signal=find_exit_signal(fields.get("code")),
-        is_worker=event.kind == EventKind.WORKER_CRASHED,
-        has_served=has_served,
-        is_starting=bool(at_start) or not has_served,
-        is_at_shutdown=event.kind == EventKind.CRASHED_AT_SHUTDOWN,
-        fails_fast=fails_fast,
-        exposed_to=fields.get("exposed_to", ()),
-    )
-    is_member = event.node not in find_removed_nodes(past.faults.steps)
+    crash, facts, assertion = read_exit(log, recorded)
+    is_member = facts.node not in find_removed_nodes(past.faults.steps)
     judged = JudgedExit(recorded, crash, facts, judge_crash(past, facts), assertion, is_member)
     return _judge_final_exit(log, judged) if judged.ends_run else judged
 
@@ -181,7 +160,7 @@ def _judge_final_exit(log: RunLog, judged: JudgedExit) -> JudgedExit:
             judged, judgment=Judgment(Ruling.VIOLATION), assertion=None if is_explained else judged.assertion
         )
     if is_explained:
-        return replace(judged, judgment=Judgment(Ruling.UNEXPLAINED, "the cluster was not up yet"))
+        return replace(judged, judgment=NOT_UP)
     return judged
 
 
@@ -201,4 +180,6 @@ def sign_exit(log: RunLog, judged: JudgedExit, evidence: str) -> Finding:
     if not judged.assertion and judged.ends_run and not log.capabilities.host_can_kill_nodes:
         return replace(finding, part="")  # A simulated node has no output to be named after.
     finding = replace(finding, signature_in_1_2=compute_finding_signature(sign(judged.crash.as_in_1_2())))
+    if judged.crash.gist_in_1_3:
+        finding = replace(finding, signature_in_1_3=compute_finding_signature(sign(judged.crash.as_in_1_3())))
     return add_crash_details(add_released_exit_names(finding, judged.fields, checks), judged.crash)

@@ -1,13 +1,8 @@
-"""Searches the nodes' output for panics, failed assertions and sanitizer reports, and turns them into findings.
-
-An error is ignored if the adapter's `log_ignore` matches it. `excuses.py` judges all others.
-"""
+"""Turns the errors in the nodes' logs into findings: one for each distinct error that is no part of an exit."""
 
 from __future__ import annotations
 
-import re
-from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,11 +10,12 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_crash, name_gist
-from splitbrain.harness.analysis.excuses import (
+from splitbrain.harness.analysis.crashes import CrashFacts, LoggedCrash, is_ignored
+from splitbrain.harness.analysis.released_signatures import add_released_log_names
+from splitbrain.harness.analysis.review.excuses import (
     DECLARED,
     EXCUSE_GRACE_NS,
     EXCUSES_WITHOUT_FAULT,
-    CrashFacts,
     Judgment,
     Ruling,
     advise_on_unexplained_crash,
@@ -27,29 +23,23 @@ from splitbrain.harness.analysis.excuses import (
     replace_special_characters,
     suggest_pattern,
 )
-from splitbrain.harness.analysis.node_exits import JudgedExit, NodeExits
-from splitbrain.harness.analysis.released_signatures import add_released_log_names
-from splitbrain.harness.diagnosis.error_signature import error_signature
+from splitbrain.harness.analysis.review.node_exits import JudgedExit, NodeExits
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.lowered import Level, Lowered
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.crashes.locator import list_captured_frames
-from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError, scan_log
+from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
-from splitbrain.harness.nodes.crashes.released import find_logged_frame
 from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES
-from splitbrain.harness.nodes.log_times import LogTimeIndex
-from splitbrain.harness.nodes.output import STDERR, OutputSpan
+from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import NodeLogs
 from splitbrain.harness.util.secrets.masking import mask_secrets
 from splitbrain.harness.util.units import SECOND
 
 MAX_FINDINGS = 10
 MAX_KEPT_ERRORS = 100
-# The maximum number of errors to read from one section of a node's log, in case the node floods its log.
-MAX_REPORTS_PER_SPAN = 1000
 
 
 class LoggedError(msgspec.Struct, frozen=True):
@@ -64,39 +54,20 @@ class LoggedError(msgspec.Struct, frozen=True):
         return self.judgment.ruling is Ruling.VIOLATION
 
 
-class LogCheck(NamedTuple):
+class LogReview(NamedTuple):
     findings: list[Finding]
     excused: list[ExcusedCrash]
+    lowered: list[Lowered]
     error_ranges: list[tuple[Path, int, int]]  # the bytes that show these, which a shortened log must keep
     occurrences: list[Finding]  # of the violations among those findings, each in the order of time
 
 
-def list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:
-    """Returns each (node, error) that may explain why a node does not respond: no healthy node has logged it too."""
-    if log.nodes.logs is None:
-        return []
-    unresponsive, errors = {node for _, node in log.final.unresponsive_nodes}, log.nodes.logs.last_errors
-    harmless = {error_signature(error) for node in errors.keys() - unresponsive for error in errors[node]}
-    nodes = sorted(unresponsive & errors.keys())
-    return [(node, error) for node in nodes for error in errors[node] if error_signature(error) not in harmless]
-
-
-def find_logged_errors(exits: NodeExits, reported_exits: Collection[Finding]) -> LogCheck:
-    """Returns one finding for each distinct error in the nodes' logs, and the errors that are explained.
-
-    An error is skipped if it is already reported as the reason for a node's exit.
-    """
-    log = exits.log
-    logs = log.nodes.logs or NodeLogs({}, 0)
+def review_logged_errors(
+    exits: NodeExits, found: Sequence[LoggedCrash], reported_exits: Collection[Finding]
+) -> LogReview:
+    logs = exits.log.nodes.logs or NodeLogs({}, 0)
     violations = [finding for finding in reported_exits if finding.is_violation]
-    errors: list[LoggedError] = []
-    for node, spans in logs.spans.items():
-        if any(finding.node == node and finding.check == Check.ASSERTION for finding in violations):
-            continue
-        try:
-            errors += _scan_node_log(exits, logs, node, spans)
-        except OSError as error:
-            log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
+    errors = list(_judge_logged_crashes(exits, logs, found))
     errors += list(_list_asserting_exits(exits, logs, errors))
     occurrences: dict[str, list[LoggedError]] = {}
     excused = []
@@ -120,7 +91,15 @@ def find_logged_errors(exits: NodeExits, reported_exits: Collection[Finding]) ->
         for each in same
         if each.is_violation
     ]
-    return LogCheck(findings, excused, ranges, repeats)
+    lowered = [
+        Lowered.of(finding, Level.UNEXPLAINED, same[0].judgment.rule, same[0].judgment.reason)
+        for finding, same in zip(findings, distinct, strict=False)
+        if finding.is_unexplained
+    ]
+    for same in distinct[MAX_FINDINGS:MAX_KEPT_ERRORS]:
+        evidence = f"a run reports only {MAX_FINDINGS} different errors"
+        lowered.append(Lowered.of(_logged_error_finding(same), Level.PART, "too-many", evidence, findings[0]))
+    return LogReview(findings, excused, lowered, ranges, repeats)
 
 
 def _is_reported(exits: NodeExits, logged: LoggedError, findings: Collection[Finding]) -> bool:
@@ -137,7 +116,7 @@ def _list_asserting_exits(exits: NodeExits, logs: NodeLogs, found: Collection[Lo
     """In some layouts, only the exit shows that an error was more than logged."""
     for each in exits:
         error = LogError(0, each.crash)
-        if not each.is_reported_as_logged or _is_ignored(error, logs):
+        if not each.is_reported_as_logged or is_ignored(error, logs):
             continue
         if not any(
             logged.node == each.node and logged.is_violation and _is_same_crash(logged, each.node, each.crash)
@@ -160,63 +139,62 @@ def _announces_exit(error: LogError) -> bool:
     return error.pattern is not None and error.pattern.announces_exit
 
 
-def _is_ignored(error: LogError, logs: NodeLogs) -> bool:
-    texts = (
-        error.crash.message,
-        error.crash.location,
-        error.crash.as_in_1_2().location,
-        find_logged_frame(error) or "",
-    )
-    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
-
-
 def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:
     crash, finding = logged.error.crash, _logged_error_finding([logged])
     signature = compute_finding_signature(finding)
-    return ExcusedCrash(logged.node, logged.at_ns, crash.kind, signature, crash.message, excuse, stack=finding.stack)
+    return ExcusedCrash(
+        logged.node,
+        logged.at_ns,
+        crash.kind,
+        signature,
+        crash.message,
+        excuse,
+        stack=finding.stack,
+        rule=logged.judgment.rule,
+    )
 
 
-def _scan_node_log(exits: NodeExits, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
-    time_index: LogTimeIndex | None = None
-    for span in spans:
-        counts: Counter[Judgment] = Counter()  # so that a flood of explained errors hides no other
-        # The adapter's patterns, such as "FATAL", also match what a correct store says when it is stopped.
-        for found in scan_log(span.path, span.start, span.end, () if span.is_shutdown else logs.error_patterns):
-            if _is_ignored(found, logs):
-                continue
-            time_index = time_index or LogTimeIndex(span.path.parent)
-            written_ns = time_index.time_of_byte(span.path.name, found.offset) or logs.end_ns
-            at_ns = min(written_ns, logs.end_ns) - exits.log.times.start_ns
-            error = _add_captured_site(found, node, at_ns, exits)
-            if error is not found and _is_ignored(error, logs):
-                continue
-            crash = CrashFacts(
-                node=node,
-                at_ns=at_ns,
-                kind=error.crash.kind,
-                message=error.crash.message,
-                name=name_crash(error.crash),
-                name_in_1_2=name_crash(error.crash.as_in_1_2()),
-                is_only_logged=True,
-                has_served=span.served,
-                is_starting=not span.served,
-                is_at_shutdown=span.is_shutdown,
-                fails_fast=logs.fails_fast,
-                exposed_to=span.exposed_to,
-            )
-            logged = LoggedError(at_ns, node, span.path, error, judge_crash(exits.log, crash))
-            counts[logged.judgment] += 1
-            if counts[logged.judgment] <= MAX_REPORTS_PER_SPAN and not any(_is_part_of(each, logged) for each in exits):
-                yield logged
-            if counts[Judgment(Ruling.VIOLATION)] == MAX_REPORTS_PER_SPAN:
-                break
+def _judge_logged_crashes(exits: NodeExits, logs: NodeLogs, found: Sequence[LoggedCrash]) -> Iterator[LoggedError]:
+    """Leaves out the further lines of a crash."""
+    reports = [each.facts for each in found if each.error.pattern]
+    for span, scanned, facts in found:
+        error = _add_captured_site(scanned, facts, exits)
+        if error is not scanned and is_ignored(error, logs):
+            continue
+        names = {"name": name_crash(error.crash), "former_names": (name_crash(error.crash.as_in_1_2()),)}
+        logged = LoggedError(facts.at_ns, facts.node, span.path, error, judge_crash(exits.log, replace(facts, **names)))
+        own_exits = [each for each in exits if _is_in_crash(facts, each.facts, each.at_ns)]
+        if error.is_plain_assertion:
+            is_in_report = any(_is_in_crash(facts, each, each.at_ns) for each in reports)
+            is_part = is_in_report or any(not _would_hide(each, logged) for each in own_exits)
+        else:
+            is_part = any(_is_part_of(each, logged) for each in own_exits)
+        if not is_part:
+            yield logged
 
 
-def _add_captured_site(error: LogError, node: str, at_ns: int, exits: NodeExits) -> LogError:
+def _would_hide(judged: JudgedExit, logged: LoggedError) -> bool:
+    """Returns whether an excused exit is about something else than an assertion that failed just before it."""
+    crash = logged.error.crash
+    is_excused = judged.judgment.excuse and judged.judgment.rule != DECLARED and not logged.judgment.excuse
+    return bool(is_excused) and crash.kind is CrashKind.ASSERTION and crash.message not in judged.facts.message
+
+
+def _is_in_crash(line: CrashFacts, crash: CrashFacts, end_ns: int) -> bool:
+    """Returns whether a line was logged between the beginning of a crash and the end of its process."""
+    is_known = line.process and crash.process
+    if line.node != crash.node or (is_known and line.process != crash.process):
+        return False
+    if is_known and not (crash.is_only_logged or crash.is_worker):
+        return line.at_ns > crash.at_ns - EXCUSE_GRACE_NS or line.message in crash.message
+    return crash.at_ns - EXCUSE_GRACE_NS < line.at_ns < end_ns + EXCUSE_GRACE_NS
+
+
+def _add_captured_site(error: LogError, facts: CrashFacts, exits: NodeExits) -> LogError:
     """The report of an exit gets the site of that exit, whose captured stack may say more."""
     for each in exits:
-        delay_ns = each.fields.get("stack", {}).get("delay_seconds", 0) * SECOND
-        is_same_moment = each.node == node and abs(each.at_ns - at_ns) < EXCUSE_GRACE_NS + delay_ns
+        delay_ns = round(each.fields.get("stack", {}).get("delay_seconds", 0) * SECOND)
+        is_same_moment = _is_in_crash(facts, replace(each.facts, at_ns=each.facts.at_ns - delay_ns), each.at_ns)
         if (
             is_same_moment
             and each.crash.gist == error.crash.gist
@@ -233,16 +211,15 @@ def _add_captured_site(error: LogError, node: str, at_ns: int, exits: NodeExits)
 def _is_part_of(judged: JudgedExit, logged: LoggedError) -> bool:
     """Returns whether this is the report of an exit, which has more facts and so is judged in its place."""
     crash = logged.error.crash
-    is_same_moment = judged.node == logged.node and abs(judged.at_ns - logged.at_ns) < EXCUSE_GRACE_NS
     # A pattern of `log_errors` may match any line of a crash report.
     is_doubtful_match = crash.kind is CrashKind.DECLARED_ERROR and not logged.is_violation
     is_report = is_doubtful_match or crash.message in judged.facts.message or _announces_exit(logged.error)
-    if not (is_same_moment and is_report):
+    if not is_report:
         return False
     if judged.is_violation:
         return not logged.is_violation
     if crash.kind is CrashKind.DECLARED_ERROR and logged.is_violation:
-        return judged.judgment.excuse not in EXCUSES_WITHOUT_FAULT - {DECLARED}
+        return judged.judgment.rule not in EXCUSES_WITHOUT_FAULT - {DECLARED}
     return not logged.is_violation or crash.kind in {CrashKind.ABORT, judged.facts.kind}
 
 

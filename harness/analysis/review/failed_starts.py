@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable
 from itertools import takewhile
 
-from splitbrain.harness.analysis.excuses import EXCUSES_WITHOUT_FAULT
-from splitbrain.harness.analysis.node_exits import JudgedExit, NodeExits, sign_exit
+from splitbrain.harness.analysis.review.excuses import EXCUSES_WITHOUT_FAULT
+from splitbrain.harness.analysis.review.node_exits import JudgedExit, NodeExits, sign_exit
 from splitbrain.harness.cluster import FINAL_PHASES
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.signatures import has_message
@@ -40,7 +40,7 @@ def list_failed_starts(exits: NodeExits, node: str) -> list[JudgedExit]:
     own = exits.list_restarted(node)
 
     def is_repeat(each: JudgedExit) -> bool:
-        has_no_fault = each.judgment.excuse is None or each.judgment.excuse in EXCUSES_WITHOUT_FAULT
+        has_no_fault = each.judgment.excuse is None or each.judgment.rule in EXCUSES_WITHOUT_FAULT
         return has_no_fault and each.name == own[-1].name and each.fields.get("at_start", False)
 
     return list(takewhile(is_repeat, reversed(own)))[::-1]

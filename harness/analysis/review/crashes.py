@@ -1,0 +1,76 @@
+"""Gathers the findings about crashes, from exits and logs, and the finding for a cluster that never came up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.crashes import LoggedCrash
+from splitbrain.harness.analysis.review.excuses import EXCUSE_GRACE_NS
+from splitbrain.harness.analysis.review.exit_findings import insert_final_exits, list_excused_exits, list_exit_findings
+from splitbrain.harness.analysis.review.logged_errors import review_logged_errors
+from splitbrain.harness.analysis.review.node_exits import NodeExits, sign_exit
+from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.lowered import Level, Lowered
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import RunLog
+
+START_RULE = "start"
+
+
+class CrashReview(NamedTuple):
+    exits: list[Finding]  # for the exits that have not ended the run, and for a start that failed
+    excused: list[ExcusedCrash]
+    lowered: list[Lowered]
+    error_ranges: list[tuple[Path, int, int]]  # see `LogReview`
+    final: Finding | None  # the exit that has ended the run
+    panics: list[Finding]  # each occurrence of a violation that did not end its process
+
+
+def review_crashes(log: RunLog, logged: Sequence[LoggedCrash]) -> CrashReview:
+    """Adds all other findings to `log`, which must be the analysis' own copy."""
+    exits = NodeExits(log)
+    log.findings = insert_final_exits(exits, log.findings)
+    findings = list_exit_findings(exits)
+    logs = review_logged_errors(exits, logged, [*log.findings_of_checks(Check.ASSERTION), *findings])
+    log.findings += logs.findings
+    lowered = [*_list_unexplained_exits(exits, findings), *logs.lowered]
+    findings = [finding for finding in findings if not _is_logged_by_node(exits, finding, logs.findings)]
+    if symptom := log.nodes.startup_failure:
+        has_violation = any(finding.is_violation for finding in (*findings, *log.findings))
+        causes = [] if has_violation else [_make_startup_finding(symptom, findings.pop() if findings else None)]
+        findings = causes + [
+            replace(each, evidence=f"{each.evidence}\nthe cluster did not come up") for each in findings
+        ]
+    final = next((sign_exit(log, each, "") for each in exits if each.ends_run), None)
+    cut_short = [sign_exit(log, each, "") for each in exits if each.is_violation and "was_cut_short" in each.fields]
+    excused = [*list_excused_exits(exits), *logs.excused]
+    return CrashReview(findings, excused, lowered, logs.error_ranges, final, [*logs.occurrences, *cut_short])
+
+
+def _list_unexplained_exits(exits: NodeExits, findings: Sequence[Finding]) -> Iterator[Lowered]:
+    judgments = {(each.node, each.at_ns): each.judgment for each in exits}
+    for finding in findings:
+        if finding.is_unexplained and (judgment := judgments.get((finding.node, finding.at_ns or 0))):
+            yield Lowered.of(finding, Level.UNEXPLAINED, judgment.rule, judgment.reason)
+
+
+def _is_logged_by_node(exits: NodeExits, finding: Finding, logged: Sequence[Finding]) -> bool:
+    """An error in the log at the same moment says more than a worker's signal, and a violation more than a doubt."""
+    is_worker = any(each.facts.is_worker and (each.node, each.at_ns) == (finding.node, finding.at_ns) for each in exits)
+    return any(
+        other.node == finding.node
+        and abs((other.at_ns or 0) - (finding.at_ns or 0)) < EXCUSE_GRACE_NS
+        and (is_worker if other.outcome == finding.outcome else other.is_violation and finding.is_unexplained)
+        for other in logged
+    )
+
+
+def _make_startup_finding(symptom: str, last_exit: Finding | None) -> Finding:
+    """The adapter or the store may be at fault. So the finding has a signature, but accuses neither."""
+    finding = last_exit or Finding(Outcome.INFRASTRUCTURE, Check.LIVENESS, START_RULE)
+    return replace(finding, outcome=Outcome.INFRASTRUCTURE, evidence=symptom)

@@ -1,0 +1,54 @@
+"""Measures for how long the nodes and the clients were ready to run, but had no processor.
+
+The kernel counts that for each thread, in /proc/PID/task/TID/schedstat. It includes the time in which a cgroup's quota
+was used up, which the load average leaves out. A process that sleeps does not wait, however busy the machine is.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+
+from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
+from splitbrain.harness.record.subjects import CpuWait
+from splitbrain.harness.util.units import SECOND
+
+MIN_SHARE = 0.1  # Threads wait a little even on an idle machine.
+
+
+class CpuWaitMeter:
+    """Each sample covers the time since the previous one."""
+
+    def __init__(self) -> None:
+        self._sampled_ns: int | None = None
+        self._waits_ns: dict[int, int] = {}  # by thread
+        # Nodes that fill a quota of less than one core would not have overloaded a real machine.
+        self._cores = max(1.0, measure_cpu_quota())
+
+    def sample(self, now_ns: int, pids: Mapping[str, Iterable[int]], node_cpu_seconds: float) -> CpuWait | None:
+        """Takes the processes of each node and client, and the processor time that the nodes have used meanwhile."""
+        start_ns, earlier = self._sampled_ns, self._waits_ns
+        threads = {name: dict(each for pid in own for each in _read_waits_ns(pid)) for name, own in pids.items()}
+        self._sampled_ns = now_ns
+        self._waits_ns = {thread: wait_ns for own in threads.values() for thread, wait_ns in own.items()}
+        if start_ns is None:
+            return None
+        added_ns = {
+            name: [max(0, wait_ns - earlier.get(thread, 0)) for thread, wait_ns in own.items()]
+            for name, own in threads.items()
+        }
+        # A wait is counted when it ends, so it may have begun before the previous sample.
+        length_ns = max([1, now_ns - start_ns, *(each for own in added_ns.values() for each in own)])
+        shares = {name: round(min(1.0, sum(own) / length_ns), 2) for name, own in added_ns.items()}
+        shares = {name: share for name, share in shares.items() if share >= MIN_SHARE}
+        own_share = min(1.0, node_cpu_seconds * SECOND / (self._cores * max(1, now_ns - start_ns)))
+        return CpuWait(now_ns - length_ns, now_ns, shares, round(own_share, 2)) if shares else None
+
+
+def _read_waits_ns(pid: int) -> Iterator[tuple[int, int]]:
+    """Yields each thread with its total wait. A thread may end at any moment, and some kernels do not count."""
+    with suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208 - pathlib is slow, and a node has many threads
+            with suppress(OSError), open(f"/proc/{pid}/task/{thread}/schedstat", "rb", buffering=0) as file:
+                yield from ((int(thread), int(wait_ns)) for wait_ns in file.read().split()[1:2])

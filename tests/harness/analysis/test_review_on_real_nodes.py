@@ -1,0 +1,69 @@
+"""Tests on real processes that crashes and hangs are found, and that one cause gets one entry."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.record.subjects import Machine
+from splitbrain.harness.runner.run_log_file import read_run_log
+from tests.support.harness import failing_store
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def run_store(tmp_path, splitbrain):
+    def run(failure, *options, nodes=1, kill_seconds=None):
+        if kill_seconds:
+            schedule = [{"fault": "kill:n1", "at_seconds": kill_seconds, "duration_seconds": 0.5}]
+            (tmp_path / "faults.json").write_text(json.dumps(schedule))
+        faults = "--schedule=faults.json" if kill_seconds else "--faults=none"
+        store = [f"--system={failing_store.__file__}", f"--set=failure={failure}", f"--nodes={nodes}"]
+        splitbrain("run", *store, faults, "--rate=60", "--time=10", "--skip-adapter-check", *options, cwd=tmp_path)
+        log = read_run_log((tmp_path / "results/latest").resolve())
+        log.machine = Machine()  # A busy machine may rightly lower a finding.
+        return analyze_run(log)
+
+    return run
+
+
+def list_failures(findings):
+    return [compute_finding_signature(each) for each in findings if each.is_failure]
+
+
+@pytest.mark.parametrize("kill_seconds", [5, pytest.param(None, marks=pytest.mark.thorough)])
+def test_crash_counts_although_its_handler_is_killed(run_store, kill_seconds):
+    analysis = run_store("slow handler", kill_seconds=kill_seconds)
+    assert list_failures(analysis.findings) == ["exit/signal 6/FATAL the log is shorter than its index"]
+    assert analysis.findings[0].lines[0] == "n1 crashed, and was killed inside its crash handler"
+
+
+@pytest.mark.thorough
+def test_fatal_line_alone_is_no_crash(run_store):
+    analysis = run_store("fatal", kill_seconds=5)
+    assert (list_failures(analysis.findings), analysis.excused_crashes) == ([], [])
+
+
+@pytest.mark.thorough
+def test_node_that_has_served_is_not_excused_and_is_named_by_its_last_line(run_store):
+    analysis = run_store("exit", nodes=3)
+    assert analysis.outcome == "violation"
+    assert list_failures(analysis.findings) == ["exit/Error Transport endpoint is not connected (os error #)"]
+
+
+@pytest.mark.thorough
+def test_outages_of_a_node_are_symptoms_of_its_panic(run_store):
+    analysis = run_store("panic", "--rate=20", "--concurrency=6", nodes=3)
+    assert [each.check for each in analysis.findings if each.is_failure] == ["log"]
+    assert {each.node for each in analysis.symptoms} == {"n1"}
+
+
+@pytest.mark.thorough
+def test_hang_is_found_with_many_clients_and_show_lists_its_parts(run_store, splitbrain, tmp_path):
+    analysis = run_store("hang", "--concurrency=40", "--time=16", kill_seconds=3)
+    assert (analysis.outcome, list_failures(analysis.findings)) == ("violation", ["liveness/slow"])
+    assert "part of " in splitbrain("show", cwd=tmp_path).stdout
+    assert json.loads(Path(tmp_path, "results/latest/run.json").read_text())["lowered"]
