@@ -124,7 +124,7 @@ def _review_outages(log: RunLog, found: Detections, crashes: CrashReview, review
         review.add(None, lowered)
         if finding is None:
             review.caveats += [describe_excused_outage(lowered)] if lowered and outage.sick_period else []
-        elif (crash := find_crash(log, outage, halts)) and crash.is_failure and finding.is_failure:
+        elif (crash := find_crash(log, outage, halts)) and crash.is_failure and finding.is_violation:
             review.symptoms.append(replace(finding, explained_by=compute_finding_signature(crash), link=Link.NODE))
         elif crash:
             review.file(outage, crash, Link.NODE, "that has kept its node from serving")

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from splitbrain.harness.nodes.crash_kinds import ABORT_SIGNALS, classify_crash, find_exit_signal
 from splitbrain.harness.nodes.crashes.last_words import (
     REPORT_LINES,
+    STACK_LINES,
     find_last_words,
     has_low_level,
     list_notable_lines,
@@ -52,6 +53,7 @@ SIGNAL_REPORT = re.compile(
     r"|^Aborting on\b|^Segmentation fault on\b"
     r"|(?:(?<=^\*\*\* )|(?<=signal )|(?<=eceived )|(?<=aught ))SIG(?:SEGV|BUS|ABRT|ILL|FPE)\b"
 )
+SIGNAL_MARKERS = ("signal", "SIG", "Aborting on", "Segmentation")  # faster to find
 ABORT = re.compile(r"\b[46]$|ABRT|ILL|Abort")
 FATAL_LINE = re.compile(
     rf"(?i:{FATAL_LEVEL.pattern}|\b(assert(ion)?|invariant) fail)|\b(SEVERE|CRIT|EMERG|FTL)\b|^=CRASH REPORT"
@@ -180,7 +182,7 @@ def _read_report(runtime: Runtime, lines: Sequence[str], index: int) -> Crash:
 def _find_signal_report(lines: Sequence[str]) -> int | None:
     """A line with a mild level is about a handler or a child process, unless a stack follows."""
     for index, line in enumerate(lines):
-        if SIGNAL_REPORT.search(line):
+        if any(marker in line for marker in SIGNAL_MARKERS) and SIGNAL_REPORT.search(line):
             is_doubtful = has_low_level(line) or (is_mild(line) and has_outlived(lines, index))
             if not is_doubtful or NATIVE.read("\n".join(lines[index : index + MAX_LATE_LINES])).stack:
                 return index
@@ -214,7 +216,14 @@ def _read_last_words(lines: Sequence[str]) -> Crash | None:
 
 
 def _blank_decoration(lines: Sequence[str]) -> list[str]:
-    return ["" if DECORATION.search(line) or STACK_HEADING.search(line) else line for line in lines]
+    """Only the last lines can be last words, and searching all of a long log would take a while."""
+    plain, kept_count = list(lines), 0
+    for index in reversed(range(len(lines))):
+        if DECORATION.search(lines[index]) or STACK_HEADING.search(lines[index]):
+            plain[index] = ""
+        elif lines[index][:1].strip() and (kept_count := kept_count + 1) > STACK_LINES:
+            break
+    return plain
 
 
 def _read_adjacent_stack(lines: Sequence[str], plain: Sequence[str], index: int) -> Crash:

@@ -159,6 +159,8 @@ def _summarize_symptoms(run: RunFiles) -> list[str]:
 
 
 def _name_kind(finding: Finding) -> str:
+    if finding.check == Check.LIVENESS:
+        return get_anomaly_type(compute_finding_signature(finding)).name
     return get_anomaly_type(finding.rule).canonical_name if finding.check == Check.HISTORY else finding.check
 
 
