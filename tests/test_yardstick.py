@@ -54,7 +54,7 @@ def test_recorded_run_gets_the_expected_verdict(recorded, name):
 def test_real_run_gets_the_expected_verdict(tmp_path, name):
     result = judge_run(run_case(CASES[name], tmp_path))
     if mistake := find_mistake(CASES[name], result):
-        if re.search("this machine (was busy|stalled)", mistake):  # The rules then rightly accuse no store.
+        if re.search("waited for a processor|this machine stalled", mistake):  # The rules then rightly accuse no store.
             pytest.skip(mistake)
         pytest.fail(f"{result.run}: {mistake}", pytrace=False)
 
@@ -166,4 +166,4 @@ def test_night_with_only_marked_failures_is_green(recorded, tmp_path, seed):
 def test_mark_of_a_harmless_exit_does_not_cover_a_later_outage(recorded, tmp_path):
     mark(tmp_path, run_night(tmp_path, [recorded("harmless-exit.none.local")]).groups)
     night = run_night(tmp_path, [recorded("exit-then-outage.none.local")])
-    assert (night.outcome, name_unmarked_failures(night)) == ("violation", {("liveness/reads", False)})
+    assert (night.outcome, name_unmarked_failures(night)) == ("violation", {("liveness/reads/internal error", False)})

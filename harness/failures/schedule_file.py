@@ -76,7 +76,7 @@ def load_fault_schedule_into_plan(plan: Plan, path: str, given_options: Collecti
         scheduled_faults=faults,
         varied_options=_select_varied_options(earlier, plan),
     )
-    validate_scenario(generate_scenario(plan), path)
+    validate_scenario(generate_scenario(msgspec.structs.replace(plan, cluster=parse_cluster_type(plan.cluster))), path)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     if "seconds" not in given_options:
         return _make_room_for_delays(plan, last_start_ns)

@@ -91,10 +91,10 @@ def load_history_into_run_log(folder: Path, log: RunLog) -> None:
 
 
 def _convert_loads(log: RunLog) -> Iterator[CpuWait]:
-    """Release 1.3 has sampled the whole machine's load. With three threads for each core, each waits two thirds."""
+    """Release 1.3 has sampled the whole machine's load. It counts as a wait of the clients."""
     for (start_ns, _), (end_ns, load) in pairwise(log.machine.loads):
         if load > 1:
-            yield CpuWait(start_ns, end_ns, dict.fromkeys(log.plan.node_ids, 1 - 1 / load))
+            yield CpuWait(start_ns, end_ns, {"": 1 - 1 / load})
 
 
 def _move_node_logs(log: RunLog, move: Callable[[Path], Path]) -> RunLog:

@@ -1,15 +1,15 @@
 """The rules for crashes: which are explained, which are violations, and which are left for the user to decide.
 
 A *bug report* is a failed assertion or a memory error. An *abort* is a panic or SIGABRT: programs use it to assert, but
-also to give up. Any other exit is *plain*. A crash *names* what its whole line says. It is set aside only on a recorded
-fact, never on a word alone, and the first rule that applies decides.
+also to give up. Any other exit is *plain*. A crash *names* what its whole line says. An error just before it can
+name a failed call, a timeout or the clock too, unless the crash gives another reason. It is set aside only on a
+recorded fact, never on a word alone, and the first rule that applies decides.
 
 **Explained.** The run can pass, and lists the crash with its *excuse*.
 
 1. The node's files were damaged, or a failpoint was told to crash it. Any crash may follow.
-2. The crash matches the adapter's `expected_crashes`. Or it names the error with which a fault failed a call, or an
-   error just before it does. Neither explains a memory error under a write fault: a store may give up on a full disk,
-   but that one has mishandled it.
+2. The crash matches the adapter's `expected_crashes`, or names the error with which a fault failed a call. Neither
+   explains a memory error under a write fault: a store may give up on a full disk, but that one has mishandled it.
 3. It is no memory error, and names a timeout while the node's disk hung. No call fails on a hung disk, so only a
    watchdog has a reason to stop.
 4. It is no memory error, and the node had not yet served. It names no damaged file, and
@@ -29,7 +29,7 @@ but nothing shows that it had to:
 9. A plain exit at a start or during any fault, and SIGKILL from an unknown sender.
 10. An abort under `fails_fast`, about a timeout during a fault, or at a start without peers. On a hung disk, any abort
     that is no panic.
-11. An assertion about the clock while a clock was wrong, or about the network at a start without peers.
+11. An assertion about the clock while a clock was wrong, or about a failed connection at a start.
 12. Anything but a memory error or an explicit assertion: at the final shutdown; at a start, if it mentions a peer, a
     lock or a timeout; and in a cluster that never came up, since its command may be wrong.
 
@@ -85,6 +85,13 @@ MISSING_PEER = re.compile(
 LEFTOVER = re.compile(r"\block(ed|file)?\b|addr(ess already )?in ?use", re.IGNORECASE)
 DAMAGE = re.compile(
     r"corrupt|damaged|checksum|\bcrc|\bgap\b|\b(entry|entries|record|index|segment|snapshot)\b.*\b(missing|lost)\b",
+    re.IGNORECASE,
+)
+FAILED_CONNECTION = re.compile(rf"(?!not connected)(?:{NETWORK_ERROR.pattern})", re.IGNORECASE)  # not of a graph
+# A crash that only says that a call has failed, or that it gives up, leaves its reason to the lines before.
+RELAYED_ERROR = re.compile(
+    r"cannot|can't|could not|unable|failed to|giving up|abort|fatal assertion|unrecoverable|signal"
+    r"|\b(err|errno|rc|ret|res|result|status|ok|success|written|f?sync|flush)\b|_success\b",
     re.IGNORECASE,
 )
 INTERRUPTION = re.compile(r"interrupt|cancel|sigterm", re.IGNORECASE)
@@ -222,8 +229,15 @@ class _Setting:
 
 
 def _names(crash: CrashFacts, cause: re.Pattern[str], *, or_just_before: bool = False) -> bool:
-    texts = crash.message, crash.line, crash.lead_in, *(crash.errors if or_just_before else ())
+    texts = crash.message, crash.line, crash.lead_in, *(_list_causing_errors(crash) if or_just_before else ())
     return any(cause.search(text) and cause.search(SOURCE_CODE.sub("", text)) for text in texts)
+
+
+def _list_causing_errors(crash: CrashFacts) -> Sequence[str]:
+    """Returns the errors just before a crash, unless it gives a reason of its own: a broken store logs them too."""
+    has_own_reason = crash.is_panic or crash.kind is CrashKind.ASSERTION
+    is_relayed = RELAYED_ERROR.search(crash.message) or not has_own_reason
+    return crash.errors if is_relayed and crash.kind is not CrashKind.MEMORY_ERROR else ()
 
 
 def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> Judgment | None:
@@ -242,11 +256,11 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> Judgment 
     own_texts = crash.message, crash.line, crash.lead_in
     if any(re.search(pattern, text) for pattern in patterns for text in (*own_texts, crash.name, *crash.former_names)):
         return _excuse(DECLARED, "the adapter expects it (`expected_crashes`)")
-    texts = own_texts if is_memory_error else (*own_texts, *crash.errors)
+    texts = *own_texts, *_list_causing_errors(crash)
     for fault in setting.failed_calls:
         if any(map(FAULT_TYPES[fault.family].call_error.search, texts)):
             return _excuse(*_describe_failed_calls(fault))
-    if setting.hung_disks and not is_memory_error and _names(crash, TIMEOUT, or_just_before=not crash.is_panic):
+    if setting.hung_disks and not is_memory_error and _names(crash, TIMEOUT, or_just_before=True):
         return _excuse(*_describe_hung_disk(setting))
     is_stumble = crash.is_only_logged or INTERRUPTION.search(crash.message)
     return _excuse("shutdown", SHUTDOWN) if crash.is_at_shutdown and not crash.is_certain_bug and is_stumble else None
@@ -284,7 +298,7 @@ def _find_excuse_for_giving_up(setting: _Setting, crash: CrashFacts) -> Judgment
     if fault := setting.find_removal():
         return _excuse("removal", f"it was being removed from the cluster ({fault.id})")
     # An abort that merely mentions a lease may report a bug of leases, which clock faults are meant to find.
-    names_clock = _names(crash, CLOCK, or_just_before=not crash.is_panic) or (crash.is_plain and _names(crash, LEASE))
+    names_clock = _names(crash, CLOCK, or_just_before=True) or (crash.is_plain and _names(crash, LEASE))
     if names_clock and (clock := setting.describe_wrong_clock()):
         return _excuse("clock", clock)
     if crash.is_plain and setting.failed_calls:
@@ -304,8 +318,7 @@ def _find_doubt(setting: _Setting, crash: CrashFacts) -> Judgment | None:
     if not crash.is_certain_bug and crash.is_at_shutdown:
         return _doubt("shutdown", SHUTDOWN)
     # Assertions often mention peers or locks, so only a network error casts doubt on an explicit one.
-    has_lost_peer = _names(crash, NETWORK_ERROR) and setting.lacks_peers()
-    may_have_waited = has_lost_peer if crash.is_certain_bug else _may_name_obstacle(crash)
+    may_have_waited = _names(crash, FAILED_CONNECTION) if crash.is_certain_bug else _may_name_obstacle(crash)
     if crash.is_starting and may_have_waited and crash.kind is not CrashKind.MEMORY_ERROR:
         return STARTING
     if crash.kind is CrashKind.ASSERTION and _names(crash, CLOCK) and (clock := setting.describe_wrong_clock()):

@@ -96,7 +96,9 @@ def answer(run, **declared):
         (None, "AssertionError: entries 70 and 88 are not connected\n", 1, START, "violation"),
         (WRITES, LONG_LINE, -6, {}, "explained"),
         (WRITES, LONG_LINE.replace("No space left on device", "bad page"), -6, {}, "unexplained"),
-        (WRITES, "[ERROR] InnoDB: Operating system error 5\nINFO a\nINFO b\n" + ASSERTION, -6, {}, "explained"),
+        (WRITES, "[ERROR] InnoDB: Operating system error 5\nINFO a\nINFO b\n" + ASSERTION, -6, {}, "unexplained"),
+        (WRITES, "[ERROR] system error 5\nINFO a\nINFO b\nassertion failed: rc == 0\n", -6, {}, "explained"),
+        (WRITES, '{"s":"E","error":"No space left"}\n{"s":"F","msg":"Fatal assertion"}\n', -6, {}, "explained"),
         (OWN_KILL, panic("peer 3 is ahead of the log"), 2, START, "unexplained"),
         (OWN_KILL, "FATAL the log has a gap\n", 1, START, "unexplained"),
         (OWN_KILL, PANIC, 2, START, "violation"),
@@ -240,7 +242,7 @@ def test_machine_is_blamed_only_for_a_measured_shortage_that_fits(
 @pytest.mark.parametrize("seconds, expected", [(3.5, "explained"), (1, "unexplained")])
 def test_error_explains_a_crash_only_if_it_came_just_before(run, seconds, expected):
     run.write_output("n1", seconds, "ERROR cannot write: no space left on device\n")
-    crash(run, WRITES, PANIC, 2)
+    crash(run, WRITES, panic("cannot persist the log"), 2)
     assert answer(run) == expected
 
 

@@ -147,7 +147,8 @@ DATA = Path({data!r})
 
 def start_server(host, port):
     command = [sys.executable, failing_store.__file__, host, str(port), ""]
-    server = subprocess.Popen(command, cwd=DATA, start_new_session=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    output = subprocess.DEVNULL
+    server = subprocess.Popen(command, cwd=DATA, start_new_session=True, stdout=output, stderr=output)
     (DATA / "pid").write_text(str(server.pid))
     return server
 

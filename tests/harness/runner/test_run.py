@@ -665,8 +665,8 @@ def test_full_disk_is_an_infrastructure_error(make_run: MakeRun, monkeypatch: py
     assert "No space left on device" in result.reasons[0]
 
 
-@pytest.mark.parametrize("loses_updates, outcome", [(False, "infrastructure"), (True, "violation")])
-def test_nearly_full_disk_excuses_a_crash_but_no_wrong_result(
+@pytest.mark.parametrize("loses_updates, outcome", [(False, "inconclusive"), (True, "violation")])
+def test_nearly_full_disk_casts_doubt_on_a_crash_but_no_wrong_result(
     make_run: MakeRun, monkeypatch: pytest.MonkeyPatch, outcome: str, *, loses_updates: bool
 ) -> None:
     cluster = FakeCluster()
@@ -740,8 +740,8 @@ def test_node_that_serves_no_final_read_is_a_liveness_violation(make_run: MakeRu
     result = make_run(cluster, recovery_seconds=1.0)
     assert result.outcome == "violation"
     assert result.reasons[0] == (
-        "liveness: after all faults had healed, n4 served no read of append and n4 served no read of register,"
-        " though this machine itself did not stall; Splitbrain waited 7 s; if the store needs longer to recover,"
+        "liveness: after all faults had healed, n4 served no read of append and register;"
+        " Splitbrain waited 7 s; if the store needs longer to recover,"
         " raise `recovery_timeout_seconds` in its adapter"
     )
     last = json.loads((Path(result.run) / "run.json").read_text())["floors"][-1]

@@ -8,6 +8,8 @@ import signal
 import threading
 import time
 from collections.abc import Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -229,13 +231,16 @@ class FaultFixture:
         lifecycle.request_heal()
         implementation = FAULT_TYPES[fault_type].real
         assert implementation
-        lifecycle.run_and_report_errors(
+        run = partial(
+            lifecycle.run_and_report_errors,
             lambda: implementation.run(lifecycle, self.context, FaultTargets(tuple(nodes), tuple(edges))),
             self.context.nodes.values(),
             INFRASTRUCTURE_ERRORS,
             str,
             pytest.fail,
         )
+        with ThreadPoolExecutor(1) as pool:  # A node knows by its thread which fault has taken it down.
+            pool.submit(run).result()
 
 
 def _fake_program(node: str, variant: str) -> NodeProgram:
