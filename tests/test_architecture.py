@@ -219,6 +219,17 @@ def test_loop_run_and_analysis_do_not_branch_on_the_simulator_or_the_built_in_st
     assert problems == []
 
 
+def test_checks_of_liveness_and_crashes_know_nothing_of_the_review() -> None:
+    """The others ask it which exits count as crashes."""
+    users = {
+        module.path.stem
+        for module in parse_modules("harness/analysis")
+        if "review" not in module.path.parts[-2:]
+        and any(name.startswith("harness.analysis.review.") for name, _ in imported_product_modules(module))
+    }
+    assert users == {"analyze", "live_rules", "durability", "stale_read_roles"}
+
+
 def test_only_the_run_log_changes_the_schedule() -> None:
     writers = {
         module.relative_path

@@ -1,13 +1,11 @@
 """Finds the crashes of a run, in the nodes' exits and in their logs. `review/excuses.py` judges them.
 
 A *crash* is an exit that Splitbrain did not ask for, or an error report in a log, of any process of a node. It lasts
-from its first fatal line to the end of its process (`harness/nodes/crash_start.py`). An error that the adapter's
-`log_ignore` matches is none.
+from its first fatal line to the end of its process (`harness/nodes/crash_start.py`).
 """
 
 from __future__ import annotations
 
-import re
 import signal
 from collections.abc import Iterator, Sequence
 from itertools import filterfalse
@@ -26,7 +24,6 @@ from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, read_errors
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.log_scanner import LogError, scan_log
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
-from splitbrain.harness.nodes.crashes.released import find_logged_frame
 from splitbrain.harness.nodes.error_lines import CRASH_LINE, is_mild
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import OutputSpan, find_lead_in, find_whole_line, quote_exit
@@ -44,7 +41,7 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
     former_names: tuple[str, ...] = ()  # and messages, which a user's patterns may date from
     line: str = ""  # that `message` quotes
     lead_in: str = ""  # the lines before the message that belong to the crash
-    errors: tuple[str, ...] = ()  # those that were logged just before it
+    errors: tuple[str, ...] = ()  # those that were logged just before it; in a log, only those under a fault
     exit_signal: int | None = None
     process: int = 0  # see `NodeOutput.process`; 0 if unknown
     is_only_logged: bool = False
@@ -133,18 +130,10 @@ def check_logs(log: RunLog) -> list[LoggedCrash]:
     return found
 
 
-def is_ignored(error: LogError, logs: NodeLogs) -> bool:
-    crash = error.crash
-    texts = crash.message, crash.location, crash.as_in_1_2().location, find_logged_frame(error) or ""
-    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
-
-
 def _scan_span(log: RunLog, logs: NodeLogs, node: str, span: OutputSpan) -> Iterator[LoggedCrash]:
     times: LogTimeIndex | None = None
     # The adapter's patterns, such as "FATAL", also match what a correct store says when it is stopped.
     for error in scan_log(span.path, span.start, span.end, () if span.is_shutdown else logs.error_patterns):
-        if is_ignored(error, logs):
-            continue
         times = times or LogTimeIndex(span.path.parent)
         written_ns = min(times.time_of_byte(span.path.name, error.offset) or logs.end_ns, logs.end_ns)
         recent_offset = max(span.start, times.size_before(span.path.name, written_ns - JUST_BEFORE_NS))
@@ -156,7 +145,7 @@ def _scan_span(log: RunLog, logs: NodeLogs, node: str, span: OutputSpan) -> Iter
             name=name_crash(error.crash),
             former_names=(name_crash(error.crash.as_in_1_2()),),
             line=error.line,
-            errors=tuple(read_errors(span.path, recent_offset, error.offset)),
+            errors=tuple(read_errors(span.path, recent_offset, error.offset) if span.exposed_to else ()),
             process=span.process,
             is_only_logged=True,
             has_served=span.served,

@@ -57,6 +57,7 @@ from splitbrain.workloads.catalog import WORKLOADS
 MIN_CALM_HEAL_SHARE = 0.4  # of the wait for a fault's recovery; other faults may have taken the rest
 # Which of these a dead store's clients get is chance, so they do not name its outage.
 TRANSPORT_ERROR = re.compile(rf"{NETWORK_ERROR.pattern}|^(connect-failed|not-sent|broken\b)", re.IGNORECASE)
+MIN_NAMING_SHARE = 0.9  # of the failed reads; in a mix of errors, the most frequent one is chance too
 NO_PROBE = (
     "after the final restart, reads did not return their earlier results in time",
     "the store may have waited for an update; add the workload register or append, which can send one",
@@ -181,7 +182,8 @@ def _make_reads_finding(log: RunLog, node: str, *, is_of_keys: bool) -> Finding:
     else:
         detail = f"{len(final.unread_keys)} of {format_count(final.read_count, 'final read')} failed"
         detail += f" (first key: {final.unread_keys[0]})"
-    error = next((each.message for each in list_most_frequent_errors(_iter_failed_final_reads(log, node))), "")
+    failed = [op for op in _iter_failed_final_reads(log, node) if op.attempts]
+    error, count = next(((each.message, each.count) for each in list_most_frequent_errors(failed)), ("", 0))
     lines = [f"{_describe_end(log)}, {detail}", error and f"the most frequent error: {error}"]
     logged, quoted_node = _list_errors_of_unresponsive_nodes(log), node
     if own := [each for each in logged if each[0] == node or not (node or is_of_keys)]:
@@ -189,7 +191,7 @@ def _make_reads_finding(log: RunLog, node: str, *, is_of_keys: bool) -> Finding:
         label = "it has logged" if is_routine_warning(line) else "its first error"
         lines[:0] = [f"{quoted_node} runs, but does not serve", f"{label}: {ANSI_COLOUR_CODE.sub('', line)}"]
     extent = "node" if node else "key" if is_of_keys else ""
-    name = "" if TRANSPORT_ERROR.search(error) else error_signature(error)
+    name = "" if TRANSPORT_ERROR.search(error) or count < MIN_NAMING_SHARE * len(failed) else error_signature(error)
     finding = _make_finding("reads", [*lines, _describe_wait(log, "reads")])
     finding = replace(finding, part="/".join(filter(None, [extent, name])), node=quoted_node)
     return _add_released_names(finding, [line for _, line in logged])

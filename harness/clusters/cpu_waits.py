@@ -22,13 +22,15 @@ class CpuWaitMeter:
 
     def __init__(self) -> None:
         self._sampled_ns: int | None = None
+        self._ticks = 0, 0
         self._waits_ns: dict[int, int] = {}  # by thread
-        # Nodes that fill a quota of less than one core would not have overloaded a real machine.
+        # A run that fills a quota of less than one core would not have overloaded a real machine.
         self._cores = max(1.0, measure_cpu_quota())
 
-    def sample(self, now_ns: int, pids: Mapping[str, Iterable[int]], node_cpu_seconds: float) -> CpuWait | None:
-        """Takes the processes of each node and client, and the processor time that the nodes have used meanwhile."""
-        start_ns, earlier = self._sampled_ns, self._waits_ns
+    def sample(self, now_ns: int, pids: Mapping[str, Iterable[int]], cpu_seconds: float) -> CpuWait | None:
+        """Takes the processes of each node and client, and the processor time that the run has used meanwhile."""
+        start_ns, earlier, earlier_ticks = self._sampled_ns, self._waits_ns, self._ticks
+        self._ticks = _read_idle_and_all_ticks()
         threads = {name: dict(each for pid in own for each in _read_waits_ns(pid)) for name, own in pids.items()}
         self._sampled_ns = now_ns
         self._waits_ns = {thread: wait_ns for own in threads.values() for thread, wait_ns in own.items()}
@@ -40,10 +42,20 @@ class CpuWaitMeter:
         }
         # A wait is counted when it ends, so it may have begun before the previous sample.
         length_ns = max([1, now_ns - start_ns, *(each for own in added_ns.values() for each in own)])
-        shares = {name: round(min(1.0, sum(own) / length_ns), 2) for name, own in added_ns.items()}
-        shares = {name: share for name, share in shares.items() if share >= MIN_SHARE}
-        own_share = min(1.0, node_cpu_seconds * SECOND / (self._cores * max(1, now_ns - start_ns)))
+        # Threads that wait at the same moment lose that time once. They queue only while the processors are busy,
+        # unless a quota holds them all up.
+        busy_ns = length_ns * (1 - (self._ticks[0] - earlier_ticks[0]) / max(1, self._ticks[1] - earlier_ticks[1]))
+        waits_ns = {name: max([min(sum(own), busy_ns), *own]) for name, own in added_ns.items()}
+        shares = {name: round(ns / length_ns, 2) for name, ns in waits_ns.items() if ns >= MIN_SHARE * length_ns}
+        own_share = min(1.0, cpu_seconds * SECOND / (self._cores * max(1, now_ns - start_ns)))
         return CpuWait(now_ns - length_ns, now_ns, shares, round(own_share, 2)) if shares else None
+
+
+def _read_idle_and_all_ticks() -> tuple[int, int]:
+    with suppress(OSError), open("/proc/stat", "rb") as file:
+        ticks = list(map(int, file.readline().split()[1:9]))  # see proc_stat(5)
+        return ticks[3] + ticks[4], sum(ticks)
+    return 0, 0
 
 
 def _read_waits_ns(pid: int) -> Iterator[tuple[int, int]]:

@@ -14,6 +14,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
+from splitbrain.harness.nodes.output import CrashStart
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.stacks.native_stack import NativeStack
 from splitbrain.harness.stacks.stack_file import StackFile
@@ -47,11 +48,13 @@ class CrashStacks:
             shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def describe_last_moments(node: ClusterNode, seconds_since_exit: float = 0.0) -> dict[str, Any]:
+def describe_last_moments(
+    node: ClusterNode, seconds_since_exit: float = 0.0, start: CrashStart | None = None
+) -> dict[str, Any]:
     """Returns the fields for the event of a node's exit: its last output, and after a crash signal its `stack`."""
     if not (stack := _read_stack(node)):
-        return node.output.exit_details(seconds_since_exit)
-    details = node.output.exit_details(seconds_since_exit + stack.delay_seconds)
+        return node.output.exit_details(seconds_since_exit, start)
+    details = node.output.exit_details(seconds_since_exit + stack.delay_seconds, start)
     return {**details, "stack": msgspec.json.decode(msgspec.json.encode(stack))}
 
 

@@ -71,7 +71,7 @@ from splitbrain.harness.nodes.cluster_node import (
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import attach_crash, read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
-from splitbrain.harness.nodes.output import STDOUT
+from splitbrain.harness.nodes.output import STDOUT, CrashStart
 from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.stacks.stack_file import WorkerCrash
 from splitbrain.harness.util.errors import HostError
@@ -480,7 +480,7 @@ class RealCluster:
             self._newest_update_sent_at = max(self._newest_update_sent_at, self._sent_at_by_worker[completion.worker])
         if responder := next((attempt for attempt in completion.attempts if attempt.succeeded), None):
             if node := self.nodes.get(responder.node):
-                node.has_answered = True
+                node.answered_ns = self.now()
             self.tracer.last_success_at = time.monotonic()
             if is_update(request):
                 self._acknowledged_updates += 1
@@ -547,17 +547,23 @@ class RealCluster:
 
     def _report_cut_crash(self, node: ClusterNode, shutdown_ns: int = NEVER_NS) -> None:
         """Reports the last process of a node if it was killed inside its crash handler."""
-        if node.has_crashed() or not (start := node.output.find_crash_start()):
+        if node.has_crashed() or not (start := self._find_unreported_crash(node)):
             return
         at_ns = start.at_ns or self.now()
-        own = (each for each in self.exit_events if each.node == node.name)
-        if any(each.fields.get("process") == node.output.process and each.at > at_ns - SECOND for each in own):
-            return  # The line is about a worker, or about an exit that has been reported.
         node.exited_at = time.monotonic() - (self.now() - at_ns) / SECOND
-        fields = self._describe_exit(node, start.exposed_to)
+        fields = self._describe_exit(node, start.exposed_to, start)
         fields |= {"code": -start.signal, "was_cut_short": True, "starts_again": True}
         kind = EventKind.CRASHED_AT_SHUTDOWN if at_ns > shutdown_ns else EventKind.EXITED_IN_FAULT
         self._report_exit(node, kind, at_ns, fields)
+
+    def _find_unreported_crash(self, node: ClusterNode) -> CrashStart | None:
+        """An announcement may be about a worker, or about an exit that has been reported."""
+        if not (start := node.output.find_crash_start()):
+            return None
+        own = (each for each in self.exit_events if each.node == node.name)
+        since_ns = (start.at_ns or self.now()) - SECOND
+        is_reported = any(each.fields.get("process") == node.output.process and each.at > since_ns for each in own)
+        return None if is_reported else start
 
     def _is_exit_due_to_tracing(self, node: ClusterNode) -> bool:
         return self.tracer.claim_exit(node.name, is_trap=node.output.has_reported_trap())
@@ -571,7 +577,9 @@ class RealCluster:
             fields["crashed"] = False  # Until the cluster is up, every exit is a failed start.
         self._report_exit(node, EventKind.EXITED_IN_FAULT, at_ns, fields)
 
-    def _describe_exit(self, node: ClusterNode, exposed_to: Collection[str] = ()) -> dict[str, Any]:
+    def _describe_exit(
+        self, node: ClusterNode, exposed_to: Collection[str] = (), start: CrashStart | None = None
+    ) -> dict[str, Any]:
         """A fault that began only after the crash had been announced is not its cause."""
         fails_fast = self.topology.role_of(node.name).fails_fast
         exited_at = node.exited_at or time.monotonic()
@@ -582,13 +590,17 @@ class RealCluster:
             "fails_fast": fails_fast,
             "has_memory_limit": self.backend.has_memory_limit(node.name),
             "at_start": not node.has_served or exited_at - node.serving_since < STABLE_AFTER_SECONDS,
-            "has_answered": node.has_answered,
+            "has_answered": node.answered_ns > 0,
             "exposed_to": sorted(exposed_to),
         }
-        if fields["code"] and (start := node.output.find_crash_start()):
+        if not start and fields["code"] and (found := self._find_unreported_crash(node)):
+            # A node that has gone on serving, and then ends in another way, has outlived what it announced.
+            has_outlived = node.answered_ns > (found.at_ns or NEVER_NS) + SECOND
+            start = found if find_exit_signal(fields["code"]) == found.signal or not has_outlived else None
+        if start:
             fields["exposed_to"] = sorted(set(exposed_to).intersection(start.exposed_to))
             fields["handler_ns"] = max(0, self.now() - round(seconds_since_exit * SECOND) - (start.at_ns or NEVER_NS))
-        return {**fields, **describe_last_moments(node, seconds_since_exit)}
+        return {**fields, **describe_last_moments(node, seconds_since_exit, start)}
 
     # --- Shutting down ---
 

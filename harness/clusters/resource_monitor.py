@@ -55,6 +55,7 @@ class ResourceMonitor:
         while not self._closing.wait(SAMPLE_INTERVAL_SECONDS):
             pids = {name: node.runtime.process_ids() for name, node in self._nodes.items()}
             earlier, cpu_seconds = cpu_seconds, {name: sum(map(read_cpu_seconds, own)) for name, own in pids.items()}
+            cpu_seconds[""] = sum(map(read_cpu_seconds, (os.getpid(), *self._client_pids)))
             used_seconds = sum(max(0, seconds - earlier.get(name, 0)) for name, seconds in cpu_seconds.items())
             if wait := meter.sample(self._now_ns(), {**pids, "": self._client_pids}, used_seconds):
                 self._on_wait(wait)

@@ -143,7 +143,7 @@ class ClusterNode:
         self.unexpected_exit_at = -math.inf
         self.exited_at: float | None = None  # when the current process was found dead, if it has exited by itself
         self.serving_since = -math.inf
-        self.has_answered = False  # whether the current process has served a client's request
+        self.answered_ns = 0  # when the current process last served a client, on the cluster's clock
         self.before_restart: Callable[[ClusterNode], None] = lambda _node: None
         # This is the `time.monotonic()` value at which `request_shutdown` last began to send SIGTERM.
         self.shutdown_requested_at = -math.inf
@@ -274,8 +274,8 @@ class ClusterNode:
                 self.runtime.start()
                 self.start_count += 1
                 self.exited_at = None
-                self._taken_down_by = None
-                self.is_down = self.has_answered = self._is_exit_reported = self._is_stopping = False
+                self.answered_ns, self._taken_down_by = 0, None
+                self.is_down = self._is_exit_reported = self._is_stopping = False
 
     def undo_kill(self) -> None:
         """Brings the node back if the calling thread has taken it down. A kill that has failed may have worked."""

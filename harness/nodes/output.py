@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal, get_last_line
-from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, Announcement, find_announcement, select_errors
+from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, find_announcement, select_errors
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.crashes.released import read_released_details
@@ -64,6 +64,8 @@ class CrashStart(NamedTuple):
     """The moment at which a crash handler has announced its signal."""
 
     signal: int
+    log: str
+    offset: int
     at_ns: int | None  # on the cluster's clock; None if the line is too new to have a time
     exposed_to: list[str]
 
@@ -138,21 +140,19 @@ class NodeOutput:
 
     def find_crash_start(self) -> CrashStart | None:
         """Returns None unless the current process has announced a crash."""
-        if not (line := self._find_announcement()):
+        found = (find_announcement(self._folder / name, start) for name, start in self._start_offsets.items())
+        if not (line := next(filter(None, found), None)):
             return None
         name = line.path.name
         with self._lock:
             exposed_to = [fault for fault, sizes in self._exposure_offsets.items() if sizes[name] <= line.offset]
-        return CrashStart(line.signal, LogTimeIndex(self._folder).time_of_byte(name, line.offset), exposed_to)
+        at_ns = LogTimeIndex(self._folder).time_of_byte(name, line.offset)
+        return CrashStart(line.signal, name, line.offset, at_ns, exposed_to)
 
-    def _find_announcement(self) -> Announcement | None:
-        found = (find_announcement(self._folder / name, start) for name, start in self._start_offsets.items())
-        return next(filter(None, found), None)
-
-    def exit_details(self, seconds_since_exit: float = 0.0) -> dict[str, Any]:
+    def exit_details(self, seconds_since_exit: float = 0.0, start: CrashStart | None = None) -> dict[str, Any]:
         """Collects clues to why the node exited: its last output, from which `read_crash` reads the crash."""
-        sizes, announcement = self._read_file_sizes(), self._find_announcement()
-        crash_offsets = {announcement.path.name: announcement.offset + 1} if announcement else sizes
+        sizes = self._read_file_sizes()
+        crash_offsets = {start.log: start.offset + 1} if start else sizes
         times = LogTimeIndex(self._folder)
         seen_ns = [times.time_of_byte(name, offset - 1) for name, offset in crash_offsets.items() if offset]
         since_ns = max(filter(None, seen_ns), default=NEVER_NS) - JUST_BEFORE_NS

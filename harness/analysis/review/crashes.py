@@ -39,7 +39,10 @@ def review_crashes(log: RunLog, logged: Sequence[LoggedCrash]) -> CrashReview:
     logs = review_logged_errors(exits, logged, [*log.findings_of_checks(Check.ASSERTION), *findings])
     log.findings += logs.findings
     lowered = [*_list_unexplained_exits(exits, findings), *logs.lowered]
-    findings = [finding for finding in findings if not _is_logged_by_node(exits, finding, logs.findings)]
+    for finding in list(findings):
+        if report := _find_logged_report(exits, finding, logs.findings):
+            findings.remove(finding)
+            lowered.append(Lowered.of(finding, Level.PART, "same-crash", "the node has logged it at that time", report))
     if symptom := log.nodes.startup_failure:
         has_violation = any(finding.is_violation for finding in (*findings, *log.findings))
         causes = [] if has_violation else [_make_startup_finding(symptom, findings.pop() if findings else None)]
@@ -59,15 +62,14 @@ def _list_unexplained_exits(exits: NodeExits, findings: Sequence[Finding]) -> It
             yield Lowered.of(finding, Level.UNEXPLAINED, judgment.rule, judgment.reason)
 
 
-def _is_logged_by_node(exits: NodeExits, finding: Finding, logged: Sequence[Finding]) -> bool:
+def _find_logged_report(exits: NodeExits, finding: Finding, logged: Sequence[Finding]) -> Finding | None:
     """An error in the log at the same moment says more than a worker's signal, and a violation more than a doubt."""
     is_worker = any(each.facts.is_worker and (each.node, each.at_ns) == (finding.node, finding.at_ns) for each in exits)
-    return any(
-        other.node == finding.node
-        and abs((other.at_ns or 0) - (finding.at_ns or 0)) < EXCUSE_GRACE_NS
-        and (is_worker if other.outcome == finding.outcome else other.is_violation and finding.is_unexplained)
-        for other in logged
-    )
+    near = (each for each in logged if abs((each.at_ns or 0) - (finding.at_ns or 0)) < EXCUSE_GRACE_NS)
+    for other in (each for each in near if each.node == finding.node):
+        if is_worker if other.outcome == finding.outcome else other.is_violation and finding.is_unexplained:
+            return other
+    return None
 
 
 def _make_startup_finding(symptom: str, last_exit: Finding | None) -> Finding:

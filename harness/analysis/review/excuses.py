@@ -15,7 +15,7 @@ recorded fact, never on a word alone, and the first rule that applies decides.
 4. It is no memory error, and the node had not yet served. It names no damaged file, and
    - a peer was unreachable, and it names a failed connection, or is no bug report and names a missing peer, or is a
      plain exit before the port was open; or
-   - an earlier process of the node may have left a lock or an address behind, and it names that.
+   - an earlier process of the node was running, and it names an address in use, or gives up for a lock that is held.
 5. It is no bug report, and the node was being removed. Or a clock was wrong, and it names the clock or a lease.
 6. It is a plain exit after a failed call, or under `fails_fast`. An abort that is no panic counts as plain under
    `fails_fast`, since watchdogs end that way. So does that of a worker, which has no last words.
@@ -82,7 +82,9 @@ MISSING_PEER = re.compile(
     r"quorum|no leader|no peers|\bjoin|connect|unreachable|(not|n't|to) (be )?(reach|resolve)|no such host",
     re.IGNORECASE,
 )
-LEFTOVER = re.compile(r"\block(ed|file)?\b|addr(ess already )?in ?use", re.IGNORECASE)
+LOCK = re.compile(r"\block(ed|file)?\b", re.IGNORECASE)
+HELD = re.compile(r"held|in use|exists|another|already|still|acquire|obtain|unavailable|busy|locked", re.IGNORECASE)
+ADDRESS_IN_USE = re.compile(r"addr(ess already )?in ?use", re.IGNORECASE)
 DAMAGE = re.compile(
     r"corrupt|damaged|checksum|\bcrc|\bgap\b|\b(entry|entries|record|index|segment|snapshot)\b.*\b(missing|lost)\b",
     re.IGNORECASE,
@@ -90,10 +92,11 @@ DAMAGE = re.compile(
 FAILED_CONNECTION = re.compile(rf"(?!not connected)(?:{NETWORK_ERROR.pattern})", re.IGNORECASE)  # not of a graph
 # A crash that only says that a call has failed, or that it gives up, leaves its reason to the lines before.
 RELAYED_ERROR = re.compile(
-    r"cannot|can't|could not|unable|failed to|giving up|abort|fatal assertion|unrecoverable|signal"
-    r"|\b(err|errno|rc|ret|res|result|status|ok|success|written|f?sync|flush)\b|_success\b",
+    r"(cannot|can't|could not|unable to|failed to) (write|persist|save|f?sync|flush|open|create)|giving up"
+    r"|fatal assertion|\b(err|errno|rc|ret|res|result|status|ok|success|written)\b|_success\b",
     re.IGNORECASE,
 )
+THREAD_OR_FILE = re.compile(r"thread '.*?'|\S+\.\w+:\d+")
 INTERRUPTION = re.compile(r"interrupt|cancel|sigterm", re.IGNORECASE)
 PEER = re.compile(r"\bpeers?\b", re.IGNORECASE)
 # Conditions, calls and paths: there, `timeout` or `clock` is only a name.
@@ -236,7 +239,7 @@ def _names(crash: CrashFacts, cause: re.Pattern[str], *, or_just_before: bool = 
 def _list_causing_errors(crash: CrashFacts) -> Sequence[str]:
     """Returns the errors just before a crash, unless it gives a reason of its own: a broken store logs them too."""
     has_own_reason = crash.is_panic or crash.kind is CrashKind.ASSERTION
-    is_relayed = RELAYED_ERROR.search(crash.message) or not has_own_reason
+    is_relayed = RELAYED_ERROR.search(THREAD_OR_FILE.sub("", crash.message)) or not has_own_reason
     return crash.errors if is_relayed and crash.kind is not CrashKind.MEMORY_ERROR else ()
 
 
@@ -276,7 +279,8 @@ def _find_excuse_for_start(setting: _Setting, crash: CrashFacts) -> Judgment | N
     if (names_peers or is_plain_failure) and setting.lacks_peers():
         return _excuse(NO_PEERS, "the node could not start while a peer was unreachable")
     is_restart = crash.at_ns > 0 and not setting.log.nodes.startup_failure
-    if is_restart and not crash.is_certain_bug and _names(crash, LEFTOVER):
+    names_lock = _names(crash, LOCK) and _names(crash, HELD) and has_given_up and not crash.is_panic
+    if is_restart and (names_lock or _names(crash, ADDRESS_IN_USE)):
         return _excuse(LEFTOVERS, "its earlier process may still have held a lock or an address")
     return None
 
@@ -288,7 +292,7 @@ def _has_given_up(crash: CrashFacts) -> bool:
 
 def _may_name_obstacle(crash: CrashFacts) -> bool:
     """A bug's message may mention a peer or a timeout too."""
-    return any(_names(crash, obstacle) for obstacle in (MISSING_PEER, LEFTOVER, PEER, NETWORK_ERROR))
+    return any(_names(crash, obstacle) for obstacle in (MISSING_PEER, LOCK, PEER, NETWORK_ERROR))
 
 
 def _find_excuse_for_giving_up(setting: _Setting, crash: CrashFacts) -> Judgment | None:

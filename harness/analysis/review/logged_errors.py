@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from bisect import bisect
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -10,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_crash, name_gist
-from splitbrain.harness.analysis.crashes import CrashFacts, LoggedCrash, is_ignored
+from splitbrain.harness.analysis.crashes import CrashFacts, LoggedCrash
 from splitbrain.harness.analysis.released_signatures import add_released_log_names
 from splitbrain.harness.analysis.review.excuses import (
     DECLARED,
@@ -31,6 +34,7 @@ from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.crashes.locator import list_captured_frames
 from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
+from splitbrain.harness.nodes.crashes.released import find_logged_frame
 from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES
 from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.outcome import Check, Outcome
@@ -96,9 +100,12 @@ def review_logged_errors(
         for finding, same in zip(findings, distinct, strict=False)
         if finding.is_unexplained
     ]
-    for same in distinct[MAX_FINDINGS:MAX_KEPT_ERRORS]:
+    if rest := [_logged_error_finding(same) for same in distinct[MAX_FINDINGS:MAX_KEPT_ERRORS]]:
+        # It is a failure of its own, or the marks of the others would hide these.
+        text = f"the nodes logged {len(distinct) - MAX_FINDINGS} more different errors; `show` lists the first ones"
+        findings.append(Finding(rest[0].outcome, Check.LOG, "more errors", evidence=text))
         evidence = f"a run reports only {MAX_FINDINGS} different errors"
-        lowered.append(Lowered.of(_logged_error_finding(same), Level.PART, "too-many", evidence, findings[0]))
+        lowered += (Lowered.of(each, Level.PART, "too-many", evidence, findings[-1]) for each in rest)
     return LogReview(findings, excused, lowered, ranges, repeats)
 
 
@@ -116,7 +123,7 @@ def _list_asserting_exits(exits: NodeExits, logs: NodeLogs, found: Collection[Lo
     """In some layouts, only the exit shows that an error was more than logged."""
     for each in exits:
         error = LogError(0, each.crash)
-        if not each.is_reported_as_logged or is_ignored(error, logs):
+        if not each.is_reported_as_logged or _is_ignored(error, logs):
             continue
         if not any(
             logged.node == each.node and logged.is_violation and _is_same_crash(logged, each.node, each.crash)
@@ -139,6 +146,12 @@ def _announces_exit(error: LogError) -> bool:
     return error.pattern is not None and error.pattern.announces_exit
 
 
+def _is_ignored(error: LogError, logs: NodeLogs) -> bool:
+    crash = error.crash
+    texts = crash.message, crash.location, crash.as_in_1_2().location, find_logged_frame(error) or ""
+    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
+
+
 def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:
     crash, finding = logged.error.crash, _logged_error_finding([logged])
     signature = compute_finding_signature(finding)
@@ -155,17 +168,19 @@ def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:
 
 
 def _judge_logged_crashes(exits: NodeExits, logs: NodeLogs, found: Sequence[LoggedCrash]) -> Iterator[LoggedError]:
-    """Leaves out the further lines of a crash."""
-    reports = [each.facts for each in found if each.error.pattern]
+    """Leaves out the further lines of a crash, and what the adapter's `log_ignore` matches."""
+    reports_ns: dict[tuple[str, int], list[int]] = defaultdict(list)  # by node and process
+    for each in sorted((each.facts for each in found if each.error.pattern), key=lambda each: each.at_ns):
+        reports_ns[each.node, each.process].append(each.at_ns)
     for span, scanned, facts in found:
-        error = _add_captured_site(scanned, facts, exits)
-        if error is not scanned and is_ignored(error, logs):
+        if _is_ignored(scanned, logs) or _is_ignored(error := _add_captured_site(scanned, facts, exits), logs):
             continue
         names = {"name": name_crash(error.crash), "former_names": (name_crash(error.crash.as_in_1_2()),)}
         logged = LoggedError(facts.at_ns, facts.node, span.path, error, judge_crash(exits.log, replace(facts, **names)))
         own_exits = [each for each in exits if _is_in_crash(facts, each.facts, each.at_ns)]
         if error.is_plain_assertion:
-            is_in_report = any(_is_in_crash(facts, each, each.at_ns) for each in reports)
+            own_ns = reports_ns[facts.node, facts.process]
+            is_in_report = bisect(own_ns, facts.at_ns - EXCUSE_GRACE_NS) < bisect(own_ns, facts.at_ns + EXCUSE_GRACE_NS)
             is_part = is_in_report or any(not _would_hide(each, logged) for each in own_exits)
         else:
             is_part = any(_is_part_of(each, logged) for each in own_exits)
@@ -185,7 +200,7 @@ def _is_in_crash(line: CrashFacts, crash: CrashFacts, end_ns: int) -> bool:
     is_known = line.process and crash.process
     if line.node != crash.node or (is_known and line.process != crash.process):
         return False
-    if is_known and not (crash.is_only_logged or crash.is_worker):
+    if is_known and not crash.is_worker:
         return line.at_ns > crash.at_ns - EXCUSE_GRACE_NS or line.message in crash.message
     return crash.at_ns - EXCUSE_GRACE_NS < line.at_ns < end_ns + EXCUSE_GRACE_NS
 

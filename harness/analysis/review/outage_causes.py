@@ -203,9 +203,10 @@ def find_crash(log: RunLog, outage: Outage, halts: Iterable[Halt]) -> Finding | 
     if own and (len(own) == len(outage.nodes) or outage.extent is Extent.PORT):
         return own[0].crash
     proved = [halt for halt in fitting.values() if halt.crash.is_failure]
+    stopped = [halt.crash.node for halt in proved if _has_stopped_service(log, halt, outage)]
     is_explained = (
-        has_lost_majority(log, [halt.crash.node for halt in proved])
-        or outage.extent is Extent.MEMBERSHIP
+        has_lost_majority(log, stopped)
+        or (stopped and outage.extent is Extent.MEMBERSHIP)
         or not outage.holds_without(lambda reply: _is_halted(log, reply, fitting.values()))
     )
     return min(proved, key=lambda halt: halt.start_ns).crash if proved and is_explained else None
@@ -219,6 +220,13 @@ def _fits(log: RunLog, halt: Halt, outage: Outage) -> bool:
         return False
     failing_ns = measure_calm_ns(log, min(halt.start_ns, max(outage.served_ns, halt.restart_ns)), halt.start_ns)
     return (outage.has_ended or halt.end_ns == NEVER_NS) and failing_ns < HALT_MARGINS * MARGIN_NS * log.time_scale
+
+
+def _has_stopped_service(log: RunLog, halt: Halt, outage: Outage) -> bool:
+    """A panic after which the store has gone on serving explains nothing at other nodes."""
+    if halt.restart_ns is None or len(log.plan.node_ids) == 1:
+        return True
+    return measure_calm_ns(log, halt.start_ns, max(halt.start_ns, outage.served_ns)) < MARGIN_NS * log.time_scale
 
 
 def _is_halted(log: RunLog, reply: Reply, halts: Collection[Halt]) -> bool:

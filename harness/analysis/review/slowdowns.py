@@ -1,8 +1,8 @@
 """Decides from measurements whether the machine explains that a store was late.
 
 The machine is blamed only for the time that this run's nodes and clients have waited for a processor
-(`harness/clusters/cpu_waits.py`), and for stalls. Of a wait, the nodes have *caused* the share of the machine that they
-used themselves, or a store that spins would excuse itself. The rest is *lost*, and does not count against the store.
+(`harness/clusters/cpu_waits.py`), and for stalls. Of a wait, the run has *caused* the share of the machine that it
+used itself, or a store that spins would excuse itself. The rest is *lost*, and does not count against the store.
 For example, a store takes 40 s to recover, and 20 s are allowed:
 
 | it waited | its share of the machine | lost | the delay |
@@ -50,13 +50,13 @@ def explain_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int, node
 
 
 def doubt_delay(log: RunLog, start_ns: int, end_ns: int, allowed_ns: int) -> str | None:
-    """Counts the waits that the nodes have caused too."""
+    """Counts the waits that the run has caused too."""
     length_ns, waited_ns = end_ns - start_ns, _measure_wait_ns(log, start_ns, end_ns, with_caused=True)
     is_starved = (
         _measure_wait_ns(log, start_ns, end_ns, log.plan.node_ids, with_caused=True) > STARVED_SHARE * length_ns
     )
     if is_starved or (waited_ns and length_ns - waited_ns <= allowed_ns):
-        return f"{_describe_wait(waited_ns, length_ns)}, perhaps for the nodes' own load"
+        return f"{_describe_wait(waited_ns, length_ns)}, perhaps because of its own load"
     return None
 
 

@@ -269,6 +269,8 @@ class FailureSearch(Search):
             return parent, opinion[0]
         if confirming.does_hold(confirmation, self._error):
             index = confirming.choose_check_of_forms(self._evidence, suspect, self.bad_end)
+            if index == suspect:  # The check ends only with failures, and another reproducer may bring none there.
+                return suspect, reproducer
             return (index, self._rank(self._list_proven(self._list_usable(index)))[0]) if index else None
         if not self._evidence.is_proven(best.name):
             return self.bad_end, best

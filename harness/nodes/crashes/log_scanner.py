@@ -51,8 +51,9 @@ WARNING_LEVEL = re.compile(r"\b(WARN|WARNING|ERROR|SEVERE|FATAL)\b")
 ASSERTION_MARKERS = (b"ssert", b"nvariant")
 PLAIN_ASSERTION = re.compile(r"\b([Ff]atal assertion|[Aa]ssert(ion)? fail(ed|ure)|[Ii]nvariant fail(ed|ure))\b")
 ASSERTION_HEADING = re.compile(r"Fatal assertion|Invariant failure")
-MAX_REPEATS = 1000  # Beyond so many lines that differ only in their numbers, every thousandth is read.
-DIGITS = re.compile(rb"\d+")
+MAX_REPEATS = 1000  # Beyond so many reports that begin alike, apart from their numbers, every thousandth is read.
+SHAPE_BYTES = 256
+VALUES = re.compile(rb"\b(?:[a-f]{8,}|[A-Za-z]*\d\w*)\b")
 
 
 class LogError(msgspec.Struct, frozen=True):
@@ -141,7 +142,7 @@ def _find_lines(content: bytes | mmap.mmap, start: int, end: int, marker: bytes)
 
 def _is_flood(repeats: Counter[bytes], content: bytes | mmap.mmap, line_start: int) -> bool:
     """Counts the line, and returns whether to skip it. A flood must neither take hours nor hide another error."""
-    shape = DIGITS.sub(b"", content[line_start : line_start + MAX_QUOTE_LENGTH].partition(b"\n")[0])
+    shape = VALUES.sub(b"#", content[line_start : line_start + 2 * SHAPE_BYTES])[:SHAPE_BYTES]
     repeats[shape] += 1
     return repeats[shape] > MAX_REPEATS and repeats[shape] % MAX_REPEATS > 0
 

@@ -14,6 +14,7 @@ from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun, c
 ASSERTION = "kv: log.c:12: append: Assertion `index > 0' failed.\n"
 KEY_ERROR = 'Traceback (most recent call last):\n  File "a.py", line 1, in f\nKeyError: 1\n'
 WATCHDOG = "FATAL watchdog: no progress for too long, aborting\n"
+RUST_ASSERTION = "thread 'flush' panicked at src/status.rs:4:5:\nassertion failed: commit <= last\n"
 FIELDS = '"ctx":"JournalFlusher with a rather long name",' + '"attribute":"unchanged",' * 20
 LONG_LINE = f'{{"level":"FATAL",{FIELDS}"msg":"cannot write","error_str":"No space left on device"}}\n'
 DISK, WRITES, MEMORY = ("disk", "n1", "full"), ("disk", "n1", "no-space"), ("memory", "n1", None)
@@ -94,6 +95,10 @@ def answer(run, **declared):
         (CLOCK, "FATAL giving up\n", 1, START, "unexplained"),
         (CLOCK, panic("replay reached index 70, but 88 is committed"), 2, START, "violation"),
         (None, "AssertionError: entries 70 and 88 are not connected\n", 1, START, "violation"),
+        (WRITES, f"ERROR no space left\n{RUST_ASSERTION}", 101, {}, "unexplained"),
+        (WRITES, "ERROR no space left\n" + panic("cannot apply entry 88: it was overwritten"), 2, {}, "unexplained"),
+        (OWN_KILL, panic("lock is held by two sessions"), 2, START, "unexplained"),
+        (OWN_KILL, "FATAL lock table disagrees with the log\n", 1, START, "unexplained"),
         (WRITES, LONG_LINE, -6, {}, "explained"),
         (WRITES, LONG_LINE.replace("No space left on device", "bad page"), -6, {}, "unexplained"),
         (WRITES, "[ERROR] InnoDB: Operating system error 5\nINFO a\nINFO b\n" + ASSERTION, -6, {}, "unexplained"),
@@ -297,3 +302,20 @@ def test_exit_is_named_by_its_last_error_and_its_earlier_mark_still_covers_it(ru
     assert alone.signature == after_noise.signature
     mark = KnownFailure("exit/[ERROR] the runtime is being shut down", format=MarkFormat.OWN_FRAMES)
     assert (mark.match(after_noise, "kv"), mark.match(alone, "kv")) == (Match.SAME, Match.DIFFERENT)
+
+
+def test_flood_of_ignored_panics_hides_no_other_in_the_same_file(run):
+    flood = "thread 'flush' panicked at src/status.rs:12:5:\ncalled `Option::unwrap()` on a `None` value\n"
+    run.write_output("n1", 4, flood * 1200 + RUST_ASSERTION + flood * 10)
+    assert answer(run, log_ignore=("unwrap",)) == "violation"
+
+
+def test_ignored_panic_takes_its_logged_assertion_with_it(run):
+    run.write_output("n1", 4, f"ERROR apply: assertion failed\n{RUST_ASSERTION}")
+    assert answer(run, log_ignore=("status.rs",)) == "unnoticed"
+
+
+def test_errors_beyond_the_tenth_are_a_failure_of_their_own(run):
+    run.write_output("n1", 4, "".join(panic(f"no {letter}") for letter in "ghijklmnopq"))
+    assert compute_finding_signature(run.analyze_findings()[-1]) == "log/more errors"
+    assert [each.part_of for each in run.analysis.lowered] == ["log/more errors"]

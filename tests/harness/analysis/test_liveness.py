@@ -708,3 +708,9 @@ def test_new_mark_of_a_dead_key_covers_no_dead_cluster_but_an_earlier_one_covers
 def test_only_a_specific_error_of_the_clients_names_an_outage(text, signature):
     misbehave = fail_share(1, lambda node: error(node, text), ("read", "write", "cas"))
     assert find_unread_failure(misbehave).signature == f"liveness/reads{signature}"
+
+
+def test_mix_of_errors_names_no_outage():
+    kinds = "read", "write", "cas"
+    misbehave = either(fail_share(0.6, lambda node: error(node, "no leader"), kinds), fail_share(1, kinds=kinds))
+    assert find_unread_failure(misbehave).signature == "liveness/reads"

@@ -411,3 +411,13 @@ def test_routine_warning_does_not_name_a_node_that_does_not_serve(run, later, na
 
 def test_signature_leaves_out_the_arrow_before_an_assertion() -> None:
     assert error_signature("==> log.c:7 'idx > 0' is not true") == "log.c # 'idx > #' is not true"
+
+
+@pytest.mark.parametrize("last_served, checks", [(1, ["log"]), (25, ["liveness", "log"])])
+def test_panics_of_a_majority_explain_a_dead_cluster_only_if_it_died_with_them(run, last_served, checks):
+    read = {"process": 0, "f": "read", "key": "r0", "workload": "register", "node": "n2", "t": last_served * SECOND}
+    run.log.history = [{**read, "value": None, "i": i, "type": phase} for i, phase in enumerate(("invoke", "ok"))]
+    run.log.final.unread_keys, run.log.final.read_count = ["r0"], 1
+    for node in ("n1", "n3"):
+        run.write_output(node, 1, PANIC)
+    assert sorted(finding.check for finding in run.analyze_findings()) == checks

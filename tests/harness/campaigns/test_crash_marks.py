@@ -229,3 +229,14 @@ def test_merge_conflict_is_named(tmp_path, read):
     (tmp_path / "a.toml").write_text('# note\n<<<<<<< HEAD\nname = "a"\n=======\nname = "b"\n>>>>>>> topic\n')
     with pytest.raises(UsageError, match="merge conflict at line 2"):
         read(tmp_path / "a.toml")
+
+
+def test_mark_of_an_outage_from_release_1_3_covers_what_it_covered_and_warns_of_several(tmp_path, capsys):
+    outage = Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", signature_in_1_3="liveness/reads/ERROR no key")
+    first, other = replace(outage, part="node"), replace(outage, part="no table")
+    write_old_mark(tmp_path, outage.signature_in_1_3, "format = 3\n")
+    for finding in (first, other):
+        assert run_night(tmp_path, finding) == ["known"]
+        triage(tmp_path)
+        assert ("2 different outages" in " ".join(capsys.readouterr().out.split())) == (finding is other)
+    assert has_headline(Failure(outage.signature_in_1_3), [first])

@@ -24,7 +24,7 @@ def test_processes_that_share_a_core_wait_and_one_that_sleeps_does_not():
         meter, pids = CpuWaitMeter(), {"n1": [processes[0].pid], "n2": [processes[-1].pid], "n3": [2**22 + 1]}
         assert meter.sample(time.monotonic_ns(), pids, 0) is None
         time.sleep(1)
-        wait = meter.sample(time.monotonic_ns(), pids, node_cpu_seconds=1000)
+        wait = meter.sample(time.monotonic_ns(), pids, cpu_seconds=1000)
     finally:
         for process in processes:
             process.kill()

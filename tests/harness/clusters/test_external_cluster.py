@@ -182,5 +182,5 @@ def test_node_is_started_at_once_if_its_kill_has_worked_but_raised(tmp_path, spl
             os.kill(int((data / "pid").read_text()), signal.SIGKILL)
     run = json.loads((tmp_path / "results/latest/run.json").read_text())
     assert {finding["check"] for finding in run["findings"]} == {"requirement"}, result.stdout
-    assert "the control connection was lost" in run["caveats"][0]
+    assert "the control connection was lost" in run["caveats"][-1]
     assert all(floor["met"] for floor in run["floors"] if "final reads" in floor["name"])

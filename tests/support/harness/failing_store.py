@@ -28,6 +28,9 @@ class Handler(BaseHTTPRequestHandler):
         failure, is_first_start = sys.argv[3], Path("starts").read_text() == "x"
         if Handler.requests == FAIL_AT and is_first_start:
             self.fail(failure)
+        if failure == "respawn" and Handler.requests == 10 * FAIL_AT and is_first_start:
+            log("INFO serving\n" * 20_000 + "FATAL committed entry 88 is lost")
+            os._exit(1)
         if failure == "panic" and Handler.requests >= FAIL_AT:
             self.send_error(503)
             return
@@ -48,6 +51,8 @@ class Handler(BaseHTTPRequestHandler):
             log(PANIC)
         elif failure == "slow handler":
             log("FATAL the log is shorter than its index\nFATAL Got signal: 6 (Aborted), collecting the stack")
+        elif failure == "respawn":
+            log("ERROR worker 3 caught signal 11, respawning")
         elif failure == "fatal":
             log("FATAL:  sorry, too many clients already")
         elif failure == "exit":
@@ -68,6 +73,10 @@ class Server(ThreadingHTTPServer):
 if __name__ == "__main__":
     with Path("starts").open("a") as starts:
         starts.write("x")
+    if sys.argv[3].startswith("/"):  # a cgroup, in which the node does the work of its restart
+        Path(sys.argv[3], "cgroup.procs").write_text("0")
+        while Path("starts").read_text() == "xx" and time.process_time() < 0.8:
+            pass
     Server((sys.argv[1], int(sys.argv[2])), Handler).serve_forever()
 else:
     from splitbrain.systems import NotDone, System, http_request
