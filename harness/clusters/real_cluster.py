@@ -547,7 +547,8 @@ class RealCluster:
 
     def _report_cut_crash(self, node: ClusterNode, shutdown_ns: int = NEVER_NS) -> None:
         """Reports the last process of a node if it was killed inside its crash handler."""
-        if node.has_crashed() or not (start := self._find_unreported_crash(node)):
+        may_be_reported_later = shutdown_ns == NEVER_NS and node.has_crashed()
+        if may_be_reported_later or not (start := self._find_unreported_crash(node)):
             return
         at_ns = start.at_ns or self.now()
         node.exited_at = time.monotonic() - (self.now() - at_ns) / SECOND
