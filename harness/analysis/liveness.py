@@ -189,7 +189,11 @@ def _make_reads_finding(log: RunLog, node: str, *, is_of_keys: bool) -> Finding:
     if own := [each for each in logged if each[0] == node or not (node or is_of_keys)]:
         quoted_node, line = min(own, key=lambda each: is_routine_warning(each[1]))
         label = "it has logged" if is_routine_warning(line) else "its first error"
-        lines[:0] = [f"{quoted_node} runs, but does not serve", f"{label}: {ANSI_COLOUR_CODE.sub('', line)}"]
+        position = 0 if node else len(lines)
+        lines[position:position] = [
+            f"{quoted_node} runs, but does not serve",
+            f"{label}: {ANSI_COLOUR_CODE.sub('', line)}",
+        ]
     extent = "node" if node else "key" if is_of_keys else ""
     name = "" if TRANSPORT_ERROR.search(error) or count < MIN_NAMING_SHARE * len(failed) else error_signature(error)
     finding = _make_finding("reads", [*lines, _describe_wait(log, "reads")])

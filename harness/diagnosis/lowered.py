@@ -48,7 +48,7 @@ def describe_lowered(lowered: Iterable[Lowered]) -> list[str]:
     for each in lowered:
         if each.to is Level.PART:
             name = f"{each.signature} at {each.node}" if each.node else each.signature
-            parts.setdefault((each.part_of, each.rule), []).append(name)
+            parts.setdefault((each.part_of, each.rule), []).append(each.lines[0] if name == each.part_of else name)
         else:
             lines.append(f"{each.signature} to {each.to} ({each.rule}): {each.lines[0]}, but {each.evidence}")
     return lines + [

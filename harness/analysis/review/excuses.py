@@ -14,7 +14,7 @@ recorded fact, never on a word alone, and the first rule that applies decides.
    watchdog has a reason to stop.
 4. It is no memory error, and the node had not yet served. It names no damaged file, and
    - a peer was unreachable, and it names a failed connection, or is no bug report and names a missing peer, or is a
-     plain exit before the port was open; or
+     plain exit without another reason before the port was open; or
    - an earlier process of the node was running, and it names an address in use, or gives up for a lock that is held.
 5. It is no bug report, and the node was being removed. Or a clock was wrong, and it names the clock or a lease.
 6. It is a plain exit after a failed call, or under `fails_fast`. An abort that is no panic counts as plain under
@@ -56,6 +56,7 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNC
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind
 from splitbrain.harness.faults.compound.catalog import COMPOUND, makes_leader_sick
 from splitbrain.harness.faults.crashes.point import FAILPOINT
+from splitbrain.harness.nodes.crashes.log_scanner import PLAIN_ASSERTION
 from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.nodes.error_lines import CONNECTION_ERROR, NETWORK_ERROR
 from splitbrain.harness.record.calm_periods import RESTART_DELAY_NS, list_outage_exits
@@ -96,6 +97,7 @@ RELAYED_ERROR = re.compile(
     r"|fatal assertion|\b(err|errno|rc|ret|res|result|status|ok|success|written)\b|_success\b",
     re.IGNORECASE,
 )
+GIVING_UP = re.compile(r"giving up|aborting|exiting", re.IGNORECASE)
 THREAD_OR_FILE = re.compile(r"thread '.*?'|\S+\.\w+:\d+")
 INTERRUPTION = re.compile(r"interrupt|cancel|sigterm", re.IGNORECASE)
 PEER = re.compile(r"\bpeers?\b", re.IGNORECASE)
@@ -158,7 +160,10 @@ def suggest_pattern(message: str) -> str:
     """Returns a regular expression for the longest constant part of a message's cause, without what a logger adds."""
     texts = next(filter(None, (field.findall(message) for field in CAUSE_FIELDS)), [LOGGER_PREFIX.sub("", message)])
     parts = (part.strip() for text in texts for part in re.split(r"\S*[\d/]\S*", text))
-    return replace_special_characters(max(parts, key=len) or message)
+    pattern = replace_special_characters(max(parts, key=len) or message)
+    # Only its number tells one such assertion from all others.
+    numbered = re.search(rf"{pattern}\D+(\d+)", message) if PLAIN_ASSERTION.fullmatch(pattern) else None
+    return f"{pattern}[^0-9]+{numbered[1]}" if numbered else pattern
 
 
 def replace_special_characters(text: str) -> str:
@@ -275,7 +280,10 @@ def _find_excuse_for_start(setting: _Setting, crash: CrashFacts) -> Judgment | N
         return None
     has_given_up = _has_given_up(crash)
     names_peers = _names(crash, CONNECTION_ERROR) or (has_given_up and _names(crash, MISSING_PEER))
-    is_plain_failure = has_given_up and crash.is_plain and (not crash.has_served or _may_name_obstacle(crash))
+    # In a Compose project, a service fails in any way until those that it needs are up.
+    has_other_reason = crash.message and not GIVING_UP.search(crash.message) and not setting.is_compose_start
+    is_silent = not (crash.has_served or has_other_reason)
+    is_plain_failure = has_given_up and crash.is_plain and (is_silent or _may_name_obstacle(crash))
     if (names_peers or is_plain_failure) and setting.lacks_peers():
         return _excuse(NO_PEERS, "the node could not start while a peer was unreachable")
     is_restart = crash.at_ns > 0 and not setting.log.nodes.startup_failure

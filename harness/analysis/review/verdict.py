@@ -121,8 +121,8 @@ def _review_outages(log: RunLog, found: Detections, crashes: CrashReview, review
             review.file(outage, crashes.final, "early-end", "the run could not go on after that")
             continue
         finding, lowered = _lower_outage(log, outage)
-        review.add(None, lowered)
         if finding is None:
+            review.add(None, lowered)
             review.caveats += [describe_excused_outage(lowered)] if lowered and outage.sick_period else []
         elif (crash := find_crash(log, outage, halts)) and crash.is_failure and finding.is_violation:
             review.symptoms.append(replace(finding, explained_by=compute_finding_signature(crash), link=Link.NODE))
@@ -131,9 +131,13 @@ def _review_outages(log: RunLog, found: Detections, crashes: CrashReview, review
         elif same := next((each for other, each in reported.items() if _repeats(outage, finding, other, each)), None):
             review.file(outage, same, Link.SIGNATURE, "that is reported for a longer or an earlier one")
         else:
+            review.add(None, lowered)
             reported[outage] = finding
     for part, whole in parts:
-        review.file(part, whole.finding, "same-outage", "that accounts for what has failed")
+        evidence = (
+            "it does not show without the requests that failed for that" if part.replies else "it needs the same nodes"
+        )
+        review.file(part, whole.finding, "same-outage", evidence)
     review.findings += reported.values()
     return [outage for outage, finding in reported.items() if finding.is_failure]
 

@@ -92,6 +92,7 @@ def answer(run, **declared):
         (None, "Error: not connected\n", 1, {"at_start": True, "has_answered": True}, "violation"),
         (None, "FATAL log is corrupt: reached end of file inside entry 88\n", 1, START, "unexplained"),
         (PEER_KILL, "FATAL committed entry 88 is missing\n", 1, START, "unexplained"),
+        (PEER_KILL, "PANIC: could not locate a valid checkpoint record\n", 1, START, "unexplained"),
         (CLOCK, "FATAL giving up\n", 1, START, "unexplained"),
         (CLOCK, panic("replay reached index 70, but 88 is committed"), 2, START, "violation"),
         (None, "AssertionError: entries 70 and 88 are not connected\n", 1, START, "violation"),
@@ -257,6 +258,8 @@ def test_error_explains_a_crash_only_if_it_came_just_before(run, seconds, expect
         (LONG_LINE, "No space left on device"),
         ('{"level":"fatal","ctx":"the thread that flushes journals","msg":"bad page"}', "bad page"),
         ("12:00 [the thread that flushes journals] [ERROR] [FATAL] bad page 7", "bad page"),
+        ('{"s":"F","id":23089,"msg":"Fatal assertion","attr":{"msgid":50853}}', "Fatal assertion[^0-9]+50853"),
+        ("12:00 F ASSERT [conn7] Fatal assertion 50853 at src/wt_util.cpp 574", "Fatal assertion[^0-9]+50853"),
     ],
 )
 def test_suggested_pattern_names_the_cause(line, pattern):
