@@ -242,6 +242,10 @@ class System:
     """Whether acknowledged updates survive a power cut. If not, `--faults chaos` omits power cuts by default."""
     survives_first_start_crash: bool = True
     """Whether a node that is killed during its very first start comes up without an operator's help."""
+    survives_minority_loss: bool | None = None
+    """Whether updates succeed again, within the recovery timeout, while a minority of the nodes is down or cut off.
+
+    True makes an outage a violation, and False a caveat. With None, the store must serve as it has been seen to."""
     survives_hung_disk: bool = False
     """Whether updates succeed again, within the recovery timeout, while the leader's disk hangs."""
     survives_deaf_leader: bool = False

@@ -96,6 +96,9 @@ class ClusterOperator:
         self._call_adapter_or_raise = call_adapter_or_raise or call_adapter
         self._committed_config_index = 0
 
+    def can(self, *methods: str) -> bool:
+        return self._methods.issuperset(methods)
+
     def call_on_all_nodes(self, method: str) -> dict[str, Any]:
         """Calls an adapter method for all nodes in parallel, and returns the results of the nodes that respond."""
         with ThreadPoolExecutor(len(self.nodes)) as pool:

@@ -93,6 +93,7 @@ ATTRIBUTE_RULES: dict[str, tuple[Callable[[Any], bool], str]] = {
         lambda value: value is None or (type(value) in {int, float} and 1 <= value <= 3600),
         "seconds, from 1 to 3600",
     ),
+    "survives_minority_loss": (lambda value: value is None or isinstance(value, bool), "True, False or None"),
     "environment": (lambda value: isinstance(value, Mapping) or callable(value), "a dict: {'NAME': 'value'}"),
     "run_as": (lambda value: isinstance(value, str), "the name of a user"),
     "packages": (lambda value: not isinstance(value, str), 'a list: ["etcd-server"]'),
@@ -192,6 +193,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     """Messages that tell the user which of the adapter's attributes are ignored."""
     survives_power_cuts: bool = True
     survives_first_start_crash: bool = True
+    survives_minority_loss: bool | None = None
     survives_hung_disk: bool = False
     survives_deaf_leader: bool = False
     recovery_timeout_seconds: float | None = None

@@ -16,11 +16,12 @@ and it keeps the rule and the evidence. These are its principles:
    (`service.py`). The store's time counts from each restart or heal, while no other fault is in force, since a store
    may wait for its peers. An open port shows nothing either way. The measure is the store's own earlier share of
    answers, beyond chance, because stores differ in what they refuse. A conflict, a failed comparison and a redirect are
-   answers. One failure hides no other.
+   answers. One failure hides no other. During faults, a majority that is up and connected must serve too
+   (`majority_outages.py`).
 3. **No store is blamed for what it has never done** (`review/outage_rules.py`). The adapter may be wrong about a
    request that has never succeeded, and a node that refuses may be a standby, unless all nodes once served at the same
-   time. Slowness and a missed default timeout break no promise. Such failures are unexplained at most. Under a sick
-   leader, only an adapter's promise makes an outage a violation (`review/sick_leaders.py`).
+   time. Slowness and a missed default timeout break no promise. Such failures are unexplained at most. During faults,
+   only an adapter's promise makes an outage a violation (`review/majority_outages.py`).
 4. **A crash is explained only by its cause or by the adapter** (`crashes.py`, `review/excuses.py`): its output names
    what a fault did, or it is declared. A fault that was merely in force explains nothing, since faults are what brings
    out bugs. Any other failed assertion or memory error is a violation, in any process and from the first start to the
@@ -57,6 +58,7 @@ from splitbrain.harness.analysis.durability import evaluate_durability_criteria,
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.late_recoveries import check_recoveries
 from splitbrain.harness.analysis.liveness import check_early_end, check_end, find_obstacle
+from splitbrain.harness.analysis.majority_outages import MajorityService, check_majorities
 from splitbrain.harness.analysis.outages import Outage
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
@@ -77,8 +79,8 @@ from splitbrain.harness.analysis.resource_growth import (
     check_resource_growth,
     should_check_resource_growth,
 )
+from splitbrain.harness.analysis.review.majority_outages import describe_brief_outage
 from splitbrain.harness.analysis.review.verdict import Detections, review_run
-from splitbrain.harness.analysis.sick_leaders import check_sick_leaders
 from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import (
@@ -126,6 +128,8 @@ class RunAnalysis(msgspec.Struct):
     error_ranges: list[tuple[Path, int, int]] = []  # see `LogReview`
     lowered: list[Lowered] = []
     skipped_checks: list[SkippedCheck] = []
+    longest_pause_seconds: float | None = None  # of updates, while some nodes were out and a majority was up
+    served_absences: list[str] = []
 
     @property
     def explanation(self) -> str | None:
@@ -143,7 +147,8 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     log = replace(log, findings=list(log.findings), skipped_checks=list(log.skipped_checks), ending=replace(log.ending))
     verdicts = _check_histories(log, print_message)
     slumps = SlumpDetector.from_log(log)
-    outages = _check_liveness(log, slumps)
+    served = MajorityService(log, slumps.service)
+    outages = [*check_majorities(log, served), *_check_liveness(log, slumps)]
     raft, disks, raft_logs = _check_raft(log)
     log.findings += _failed_heal_findings(log)
     criteria, resources = evaluate_pass_criteria(log), None
@@ -157,6 +162,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
+    caveats += describe_brief_outage(log, served) if outcome == Outcome.PASS else ()
     return RunAnalysis(
         outcome,
         _add_notes(log, findings) if outcome == Outcome.VIOLATION else findings,
@@ -173,14 +179,15 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         review.error_ranges,
         review.lowered,
         list(dict.fromkeys(log.skipped_checks)),
+        served.measure_longest_pause_seconds(),
+        served.served_absences,
     )
 
 
 def _check_liveness(log: RunLog, slumps: SlumpDetector) -> list[Outage]:
-    outages = list(check_sick_leaders(log))
     if log.findings_of_checks(Check.LIVENESS):  # Release 1.2 has stored these in place of their facts.
-        return outages
-    outages += check_recoveries(log, slumps)
+        return []
+    outages = list(check_recoveries(log, slumps))
     if not (log.has_node_failure or log.ending.interrupted):
         outages += check_early_end(log)
     if obstacle := find_obstacle(log):

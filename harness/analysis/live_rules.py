@@ -13,14 +13,17 @@ from splitbrain.harness.analysis.pass_criteria import (
 from splitbrain.harness.analysis.review.failed_starts import list_failed_starts, should_abandon
 from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.analysis.slumps import Slump, SlumpDetector
+from splitbrain.harness.analysis.waits import Stake, find_stake
 
 __all__ = [
     "NodeExits",
     "PassCriterion",
     "Slump",
     "SlumpDetector",
+    "Stake",
     "check_enough_ops_succeeded_before_faults",
     "find_criteria_needing_longer_run",
+    "find_stake",
     "has_missing_aimed_fault",
     "has_recovered_late",
     "list_failed_starts",

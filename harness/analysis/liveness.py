@@ -108,7 +108,7 @@ def _describe_end(log: RunLog) -> str:
 def _describe_wait(log: RunLog, operations: str) -> str:
     if (standstill := log.recovery.standstill) and standstill.is_cut_short:
         return (
-            f"Splitbrain gave up after {standstill.seconds:.0f} s without a success,"
+            f"Splitbrain gave up after {standstill.seconds:.0f} s,"
             " because an earlier run with the same error had not recovered"
         )
     wait = f"Splitbrain waited {log.recovery.waited_ns.get(operations, 0) / SECOND:.0f} s"

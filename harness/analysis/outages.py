@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import NamedTuple
 
+from splitbrain.harness.analysis.majorities import MajorityPeriod
 from splitbrain.harness.analysis.service import Reply
 from splitbrain.harness.analysis.slumps import Slump
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.record.sick_periods import SickPeriod
+
+MIN_WAITED_SHARE = 0.8  # The last request of a wait is sent a little before its end.
 
 
 class Extent(Enum):
@@ -22,6 +25,14 @@ class Extent(Enum):
     KEY = auto()  # the updates of its key
     PORT = auto()  # Its nodes accepted no connection.
     MEMBERSHIP = auto()  # a change of members, which needs every node
+
+
+class Absence(NamedTuple):
+    """The facts about an outage while faults kept some nodes out."""
+
+    period: MajorityPeriod
+    has_recovered: bool  # before they were back
+    was_served: bool  # at another time, with the same nodes out
 
 
 @dataclass(frozen=True, eq=False)
@@ -43,7 +54,7 @@ class Outage:
     replies: Sequence[Reply] = ()  # that show it
     is_shown_by: Callable[[Sequence[Reply]], bool] = bool  # Would its check have found it in these replies alone?
     slump: Slump | None = None
-    sick_period: SickPeriod | None = None
+    absence: Absence | None = None
 
     @property
     def length_ns(self) -> int:

@@ -61,7 +61,7 @@ from splitbrain.harness.record.fault_history import (
     phases_reached_by_each_fault,
 )
 from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
-from splitbrain.harness.record.sick_periods import list_outages, measure_sick_ns
+from splitbrain.harness.record.sick_periods import list_outages, measure_unloaded_ns
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -386,14 +386,16 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     """
     planned_end_ns = log.times.planned_faults_end_ns or log.times.faults_end_ns
     start_ns = _find_start_of_faults(log)
-    planned_duration_ns = max(0, planned_end_ns - start_ns - measure_sick_ns(log, planned_end_ns))
+    planned_duration_ns = max(0, planned_end_ns - start_ns - measure_unloaded_ns(log, planned_end_ns))
     in_baseline = _count_successes(log, BEFORE_RUN_NS, log.times.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
     # Choose when to stop counting successful operations toward MIN_SUCCESSES_PER_KIND. Normally, stop when the faults
     # end. But if the store has several kinds of nodes (`roles`), count until the end of the run. Such a store may
     # rightly serve nothing during a fault, for example while its only database is down. A short run could otherwise
     # never pass. The same holds for an outage under a sick leader.
-    last_counted_ns = NEVER_NS if log.plan.roles or list_outages(log) else log.times.faults_end_ns
+    last_counted_ns = (
+        NEVER_NS if log.plan.roles or list_outages(log) or log.ending.missed_demand else log.times.faults_end_ns
+    )
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.times.baseline_end_ns)

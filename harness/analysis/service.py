@@ -68,6 +68,7 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     may_be_conflict: bool = False
     is_ok: bool = False
     is_final: bool = False  # It is no part of the load.
+    worker: int = 0
     attempts: tuple[Reply, ...] = ()  # unless it stands for its only attempt
 
     @property
@@ -198,6 +199,7 @@ def _make_reply(invocation: Event, completion: Event, period: CalmPeriod | None)
         None,
         is_ok=completion["type"] == "ok",
         is_final=bool(invocation.get("final")),
+        worker=invocation.get("worker", 0),
     )
     attempts = tuple(_make_attempt(reply, each) for each in completion.get("attempts", ()))
     if reply.is_ok and len(attempts) < 2:

@@ -167,23 +167,23 @@ class SlumpDetector:
         return detector
 
     def list_open_slumps(self) -> list[Slump]:
-        self._take_batch()
+        self.take_batch()
         return list(filter(self._has_worked, self._open.values()))
 
     def list_ended_slumps(self) -> list[Slump]:
-        self._take_batch()
+        self.take_batch()
         return list(filter(self._has_worked, self._ended))
 
     def list_stuck_keys(self) -> list[KeyStreak]:
-        self._take_batch()
+        self.take_batch()
         return [streak for streak in self._streaks.values() if len(streak.failures) > 1 and streak.is_stuck]
 
     def observe(self, event: Event) -> None:
         self._batch.append(event)
         if len(self._batch) >= BATCH_EVENTS:
-            self._take_batch()
+            self.take_batch()
 
-    def _take_batch(self) -> None:
+    def take_batch(self) -> None:
         batch, self._batch = self._batch, []
         for event in batch:
             if reply := self.service.add(event):
@@ -203,9 +203,17 @@ class SlumpDetector:
             for each in at_nodes:
                 self._add(Service(kind.is_read, node=each.node), each, is_baseline=not reply.period.start_ns)
 
+    def has_served_reads(self, node: str) -> bool:
+        service = Service(is_read=True, node=node)
+        return self._has_served(
+            service, Share(self._answered[service], self._answered[service] + self._failed[service])
+        )
+
     def _has_worked(self, slump: Slump) -> bool:
+        return self._has_served(slump.service, slump.seen)
+
+    def _has_served(self, service: Service, seen: Share) -> bool:
         """A node may refuse for good, as a follower does, unless all nodes of its role once served at the same time."""
-        service, seen = slump.service, slump.seen
         if not service.node:
             return service in self._answering
         handled_count = seen.answered + self._possible_conflicts[service]

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from statistics import median_low
+from statistics import fmean, median_low
 
 from msgspec.structs import replace
 
@@ -30,7 +31,8 @@ from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.runner.classification import classify_run
-from splitbrain.harness.search.known_outages import list_standstill_errors
+from splitbrain.harness.search.known_outages import list_standstill_errors, should_stop_at_anomaly
+from splitbrain.harness.search.run_length import choose_run_seconds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
@@ -259,7 +261,7 @@ class JobDispatcher:
             if not self._pool.has_capacity_for(job):
                 self._scheduler.requeue_job(job)
                 return
-            self._submit_job(job)
+            self._submit_job(self._fit_run_length(job))
 
     def _submit_job(self, job: Job) -> None:
         if job.key not in self._submitted_jobs and not job.is_rerun:
@@ -280,7 +282,24 @@ class JobDispatcher:
             for record in records
         ]
         expected, errors = sorted(collect_signatures(observations)), list_standstill_errors(observations, known)
-        self._pool.submit_job(replace(job, known=known, expected=tuple(expected), standstill_errors=errors))
+        job = replace(job, known=known, expected=tuple(expected), standstill_errors=errors)
+        self._pool.submit_job(replace(job, stops_at_anomaly=should_stop_at_anomaly(observations, known)))
+
+    def _fit_run_length(self, job: Job) -> Job:
+        if job.scenario or not job.plan.varies_settings:
+            return job
+        cells, records = self._metadata.cells, self._results.records_by_cell[job.cell]
+        overheads = [record.wall_seconds - record.load_seconds for record in records if record.load_seconds]
+        night_seconds = self._metadata.budget_seconds or math.inf
+        share = cells[job.cell].weight / sum(cell.weight for cell in cells)
+        seconds = choose_run_seconds(
+            job.plan,
+            fmean(overheads or [0]),
+            min(share * night_seconds, cells[job.cell].budget_seconds or math.inf),
+            night_seconds - (time.monotonic() - self._started_at),
+            has_violation=self._results.has_new_violation(job.cell),
+        )
+        return replace(job, plan=replace(job.plan, seconds=seconds))
 
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]

@@ -89,7 +89,8 @@ class Job(msgspec.Struct, frozen=True):
     secrets: dict[str, str] = {}  # For a remote worker, the environment variables that the settings refer to.
     known: tuple[Failure, ...] = ()  # Chaos avoids their conditions in most runs.
     expected: tuple[str, ...] = ()  # the signatures of the store's violations so far
-    standstill_errors: tuple[str, ...] = ()  # see `harness/driver/standstills.py`
+    standstill_errors: tuple[str, ...] = ()  # see `harness/driver/known_waits.py`
+    stops_at_anomaly: bool = False
 
     @property
     def key(self) -> JobKey:
@@ -162,6 +163,7 @@ def run_test_for_campaign(
     *,
     standstill_errors: Sequence[str] = (),
     opens_night: bool = False,
+    stops_at_anomaly: bool = False,
 ) -> RunResult:
     """Executes one run of a campaign.
 
@@ -178,6 +180,7 @@ def run_test_for_campaign(
         expected=expected,
         standstill_errors=standstill_errors,
         opens_night=opens_night,
+        stops_at_anomaly=stops_at_anomaly,
     )
 
 
@@ -216,6 +219,7 @@ def run_job(job: Job, runner: PlanRunner | None = None) -> JobResult:
         expected=job.expected,
         standstill_errors=job.standstill_errors,
         opens_night=job.number == 0,
+        stops_at_anomaly=job.stops_at_anomaly,
     )
     record = _run_plan_catching_errors(job.plan, runner)
     rows = [summarize_run_for_campaign(record)]

@@ -170,6 +170,9 @@ class Nemesis:
         """Asks a running fault to undo its effects. Does not wait for that to finish."""
         self._lifecycles[fault_id].request_heal()
 
+    def reply_to_demand(self, fault_id: str, *, is_met: bool) -> None:
+        self._lifecycles[fault_id].is_demand_met = is_met
+
     def abandon_faults(self) -> None:
         """Stops the threads of all faults at shutdown, without undoing the faults.
 

@@ -456,8 +456,12 @@ class RealCluster:
     def submit(self, request: OperationRequest) -> None:
         self._request_by_worker[request.worker] = request
         self._sent_at_by_worker[request.worker] = time.monotonic()
-        self._load_until_ns = self.now() + self._idle_after_ns
+        self.continue_load()
         self.client_processes.submit(request)
+
+    def continue_load(self) -> None:
+        """Tells the faults that wait for updates that the load is not over."""
+        self._load_until_ns = self.now() + self._idle_after_ns
 
     def end_load(self) -> None:
         """Tells the faults that wait for updates that no more will come."""
@@ -471,6 +475,9 @@ class RealCluster:
 
     def heal(self, fault: str) -> None:
         self.nemesis.heal(fault)
+
+    def reply_to_demand(self, fault: str, is_met: bool) -> None:  # noqa: FBT001 - The loop knows it as a callback.
+        self.nemesis.reply_to_demand(fault, is_met=is_met)
 
     # --- Reports from other threads ---
 

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.analysis.review.sick_leaders import OUTAGE_PREFIX
+from splitbrain.harness.analysis.review.majority_outages import OUTAGE_PREFIX
 from splitbrain.harness.campaigns.bisection.record import Bisection, read_bisections
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups

@@ -33,7 +33,12 @@ from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.statements import format_statements_for_terminal
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.runner.classification import decide_unmarked_outcome
-from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
+from splitbrain.harness.runner.run_result import (
+    RunResult,
+    count_faults_in_conclusive_runs,
+    describe_longest_pause,
+    summarize_caveats,
+)
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
@@ -117,6 +122,8 @@ def print_limits_of_passes(records: Sequence[RunResult]) -> None:
     """
     if not any(record.outcome == Outcome.PASS for record in records):
         return
+    pauses_seconds = (record.longest_pause_seconds for record in records if record.outcome == Outcome.PASS)
+    print_lines_with_label("pause", *describe_longest_pause(pauses_seconds))
     crashes = [crash for record in records for crash in record.excused_crashes]
     print_lines_with_label("excused", *summarize_excused_crashes(crashes))
     print_lines_with_label("caveats", *summarize_caveats(records))

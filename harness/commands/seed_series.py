@@ -21,13 +21,10 @@ from splitbrain.harness.reports.causes.experiment import read_experiment
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.series import RunSeries
+from splitbrain.harness.search.known_outages import should_stop_at_anomaly
+from splitbrain.harness.search.run_length import choose_run_seconds
 from splitbrain.harness.util.progress import ProgressReporter, make_progress_reporter
 
-# The overhead of a run is the time that it takes beyond its planned length. Chaos lengthens runs to make up for that.
-LOAD_PER_OVERHEAD = 5
-MAX_RUN_SECONDS = 120.0
-MIN_RUNS_PER_BUDGET = 4  # Only new runs vary the settings.
-MIN_RUNS_AFTER_VIOLATION = 15  # It takes many to show what a failure needs.
 RUN_DURATION_MARGIN = 1.2  # for predicting whether a run is the last one
 # The runs of chaos vary the conditions too, and the more so the longer it searches.
 EXPERIMENT_SHARE_OF_CHAOS = 1 / 6
@@ -63,7 +60,11 @@ class SeedSeries:
         return self.runs.has_time_for(0)
 
     def make_spec(self, seed: int) -> RunSpec:
-        return replace(self.spec, seed=seed, seconds=_choose_run_seconds(self.runs, self.spec, self._overhead_seconds))
+        runs, remaining_seconds = self.runs, self.runs.budget_seconds - self.runs.elapsed_seconds
+        seconds = choose_run_seconds(
+            self.spec, self._overhead_seconds, runs.budget_seconds, remaining_seconds, has_violation=runs.has_violation
+        )
+        return replace(self.spec, seed=seed, seconds=seconds)
 
     def perform_run(self, spec: RunSpec, progress: ProgressReporter) -> RunResult:
         # To save time, most passing runs of a budget get no HTML report. The last run needs one, because its report
@@ -71,7 +72,9 @@ class SeedSeries:
         expected_seconds = RUN_DURATION_MARGIN * (spec.seconds + self._overhead_seconds)
         may_be_last = spec.seed in self.seeds[-self.jobs :] or not self.runs.has_time_for(expected_seconds)
         report: ReportPolicy = True if may_be_last or not self.has_budget else "unless-pass"
-        return run_plan(spec, progress, sys.argv[1:], report=report, earlier_results=self.runs.results)
+        earlier = self.runs.results
+        stops = should_stop_at_anomaly((result.observation for result in earlier), ())
+        return run_plan(spec, progress, sys.argv[1:], report=report, earlier_results=earlier, stops_at_anomaly=stops)
 
     def add_result(self, result: RunResult, overhead_seconds: float) -> None:
         self.runs.results.append(result)
@@ -143,14 +146,3 @@ def _needs_experiment(results: Sequence[RunResult]) -> bool:
         return False
     groups = summarize_groups(results)
     return any(group.run == latest.run and is_mainly_about(latest, group.signature) for group in groups)
-
-
-def _choose_run_seconds(series: RunSeries, spec: RunSpec, overhead_seconds: float) -> float:
-    """An external store would get more data than its first run has announced."""
-    is_fixed = "seconds" in spec.explicit_fields or not spec.varies_settings or spec.cluster == EXTERNAL_CLUSTER
-    if is_fixed or math.isinf(series.budget_seconds):
-        return spec.seconds
-    remaining_seconds = series.budget_seconds - series.elapsed_seconds
-    min_runs = MIN_RUNS_AFTER_VIOLATION if series.has_violation else MIN_RUNS_PER_BUDGET
-    limit_seconds = min(MAX_RUN_SECONDS, series.budget_seconds / min_runs, remaining_seconds)
-    return max(spec.seconds, round(min(LOAD_PER_OVERHEAD * overhead_seconds, limit_seconds), 0))

@@ -37,6 +37,10 @@ def validate_load_variation(plan: Plan) -> None:
         raise UsageError("--vary-load needs --faults chaos on real nodes")
 
 
+def can_pause_load(plan: Plan) -> bool:
+    return len(list_flexible_workloads(plan)) == len(plan.workloads)
+
+
 def list_flexible_workloads(plan: Plan) -> list[str]:
     return [name for name in plan.workloads if name in WORKLOADS and WORKLOADS[name].is_flexible]
 

@@ -20,9 +20,9 @@ class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Standstill(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The store served nothing until the run gave up; see `harness/driver/standstills.py`."""
+    """The store failed something until the run gave up; see `harness/driver/known_waits.py`."""
 
-    error: str  # the clients' most frequent one, with its numbers masked
+    error: str  # the symptom; if the store served nothing, only the clients' most frequent error
     seconds: float
     is_cut_short: bool = False
 
@@ -38,6 +38,7 @@ class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     experiment: str = ""
     avoided: ConditionSet = ConditionSet()  # by the search, on purpose
     standstill: Standstill | None = None
+    has_stopped_early: bool = False  # at its first anomaly
 
     def without_unexplained(self) -> Observation:
         return replace(self, sightings=tuple(each for each in self.sightings if not each.failure.is_unexplained))

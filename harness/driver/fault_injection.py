@@ -11,10 +11,12 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
+from splitbrain.harness.driver.demands import prepare_script
 from splitbrain.harness.driver.failover_load import FailoverLoad
+from splitbrain.harness.driver.follow_ups import find_last_recovered_fault_id
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.promotion import plan_promotion
-from splitbrain.harness.driver.sick_leaders import add_outage_limit, make_up_for_outage, would_repeat_outage
+from splitbrain.harness.driver.sick_leaders import make_up_for_outage, would_repeat_outage
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.process.hold_records import wants_hot_key
@@ -87,8 +89,8 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
 
 def _finish_episode(loop: LoopState, due: Sequence[Fault], now_ns: int) -> None:
     """Holds the `due` faults back until the nodes of the last episode have been read, and restarted if need be."""
-    inspector = loop.inspector
-    if inspector and inspector.must_hold_faults(now_ns):
+    inspector, demands = loop.inspector, loop.demands
+    if (demands and demands.is_looking) or (inspector and inspector.must_hold_faults(now_ns)):
         _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
     elif loop.follow_ups and (kill := loop.follow_ups.take_due_kill(now_ns)):
         _start_unplanned_fault(loop, kill, due, now_ns)
@@ -96,6 +98,8 @@ def _finish_episode(loop: LoopState, due: Sequence[Fault], now_ns: int) -> None:
         _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
     elif inspector and loop.may_add_faults and (promotion := plan_promotion(loop.log, inspector, now_ns)):
         _start_unplanned_fault(loop, promotion, due, now_ns)
+    elif demands and loop.may_add_faults and demands.begin_look(find_last_recovered_fault_id(loop.log), now_ns):
+        _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
 
 
 def _start_unplanned_fault(loop: LoopState, fault: Fault, due: Sequence[Fault], now_ns: int) -> None:
@@ -174,7 +178,7 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
     if _must_wait_for_leader(loop, fault):
         loop.kills_awaiting_leader[fault.id] = fault
     else:
-        loop.cluster.inject(add_outage_limit(loop.log, fault))
+        loop.cluster.inject(prepare_script(loop.log, fault))
 
 
 def _skip_fault(loop: LoopState, fault: Fault, reason: str) -> None:
@@ -208,6 +212,8 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     loop.fault_scheduler.record_fault_progress(step)
     if loop.inspector:
         loop.inspector.record_fault_progress(step)
+    if loop.demands:
+        loop.demands.record_fault_progress(step)
     if loop.mix:
         loop.mix.set_hot_key(enabled=any(map(wants_hot_key, loop.fault_scheduler.active_faults.values())))
     if step.phase == FaultPhase.HEALED:

@@ -8,7 +8,10 @@ from typing import NamedTuple
 from splitbrain.harness.adapters.api import LINEARIZABLE, READ_AFTER_WRITE
 from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
 from splitbrain.harness.cluster import ANY_NODE
+from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.lowered import SkippedCheck
+from splitbrain.harness.driver.demands import KEPT_DIFFERING
+from splitbrain.harness.driver.known_waits import LAG_SYMPTOM, is_known_wait, record_vain_wait
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
@@ -270,7 +273,7 @@ def compare_replicas(loop: LoopState) -> None:
 
 def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     """Compares the nodes' local copies of the data repeatedly, until they are equal or a difference persists."""
-    if loop.read_replica is None or len(nodes) < 2:
+    if loop.read_replica is None or len(nodes) < 2 or loop.log.ending.missed_demand == KEPT_DIFFERING:
         return
     if loop.should_stop_load():
         loop.log.skipped_checks.append(UNCOMPARED_REPLICAS)
@@ -278,17 +281,7 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
     if loop.plan.promises == READ_AFTER_WRITE:
         loop.log.caveats.append(f"the replicas were not compared: {READ_AFTER_WRITE} lets a minority miss a write")
         return
-    used_keys = {op.key for op in loop.list_final_ops()}
-    timeout_ns, lag_timeout_ns = _choose_replica_timeouts(loop)
-    comparison = ReplicaComparison(
-        nodes,
-        loop.read_replica,
-        used_keys,
-        loop.elapsed_ns(),
-        timeout_ns,
-        lag_timeout_ns=lag_timeout_ns,
-        read_history=loop.recording.read_history,
-    )
+    comparison = begin_replica_comparison(loop, nodes)
     comparison.run_round(loop.elapsed_ns())
     if comparison.summary is None:
         loop.progress.print_message("waiting for the replicas to converge")
@@ -307,9 +300,28 @@ def _compare_replicas_until_decided(loop: LoopState, nodes: list[str]) -> None:
         loop.log.caveats.append(comparison.summary)
     if comparison.finding is not None:
         loop.log.findings.append(comparison.finding)
+        if comparison.finding.part == LAG:
+            record_vain_wait(loop.log, LAG_SYMPTOM, loop.elapsed_ns() - (comparison.finding.at_ns or 0))
     elif comparison.longest_lag_ns >= loop.log.recovery_timeout_ns:
         seconds = comparison.longest_lag_ns / SECOND
         loop.log.caveats.append(f"a lagging replica stood still for {seconds:.0f} s; {ADVICE_RECOVERY_TIMEOUT}")
+
+
+def begin_replica_comparison(
+    loop: LoopState, nodes: Sequence[str], circumstance: str = "all faults had healed"
+) -> ReplicaComparison:
+    assert loop.read_replica
+    timeout_ns, lag_timeout_ns = _choose_replica_timeouts(loop)
+    return ReplicaComparison(
+        nodes,
+        loop.read_replica,
+        {op.key for op in loop.list_final_ops()},
+        loop.elapsed_ns(),
+        timeout_ns,
+        lag_timeout_ns=lag_timeout_ns,
+        read_history=loop.recording.read_history,
+        circumstance=circumstance,
+    )
 
 
 def _choose_replica_timeouts(loop: LoopState) -> tuple[int, int]:
@@ -318,4 +330,5 @@ def _choose_replica_timeouts(loop: LoopState) -> tuple[int, int]:
     if loop.has_lasting_disagreement:  # The replicas have had their time to catch up.
         return min(timeout_ns, REPLICA_CONFIRMATION_NS), 0
     # Missing the default timeout is no violation.
-    return timeout_ns, timeout_ns if log.recovery.declared_timeout_seconds else log.longest_wait_ns
+    is_enough = log.recovery.declared_timeout_seconds or is_known_wait(log, LAG_SYMPTOM)
+    return timeout_ns, timeout_ns if is_enough else log.longest_wait_ns

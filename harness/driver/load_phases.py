@@ -27,7 +27,6 @@ from splitbrain.harness.driver.fault_injection import (
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events
-from splitbrain.harness.driver.sick_leaders import compute_extra_load_ns
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler
 from splitbrain.harness.record.fault_history import (
@@ -51,27 +50,39 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
 
     The progress line shows `note`.
     """
-    load, idle_workers = loop.load, loop.idle_workers
-    while (now_ns := loop.elapsed_ns()) < until_ns and not loop.should_stop_load():
+    load, demands, idle_workers = loop.load, loop.demands, loop.idle_workers
+    while (now_ns := loop.elapsed_ns()) < until_ns and not loop.are_faults_over():
         may_stop = not (isinstance(load, FailoverLoad) and load.is_first_update_pending(now_ns))
         if may_stop and loop.has_found_violation():
             loop.log.ending.stopped_at_violation = True
             loop.progress.print_message("violation found: ending the faults, then checking the whole history")
             return
+        if demands:
+            demands.advance(now_ns)
+            if demands.load.is_quiet:
+                loop.continue_load()
+        if loop.log.ending.missed_demand:
+            loop.progress.print_message(f"ending the faults, since {loop.log.ending.missed_demand}")
+            return
         run_due_fault_actions(loop, now_ns)
         # An inspection may send transactions, which a store might commit.
         is_read_only = isinstance(load, FailoverLoad) and load.is_read_only
-        source = loop.inspector if loop.inspector and not is_read_only else load
+        source = load if is_read_only else loop.inspector or (demands.load if demands else load)
         while invocation := source.next_invocation(now_ns, idle_workers):
             invoke_operation(loop, invocation, _choose_first_node(loop, invocation.worker))
         update_progress_line(loop, now_ns, note)
         wake_at_ns = min(until_ns, source.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
+        if demands:
+            wake_at_ns = min(wake_at_ns, demands.next_due_ns(now_ns))
         await_and_handle_cluster_events(loop, loop.start_ns + wake_at_ns)
 
 
 def _choose_first_node(loop: LoopState, worker: int) -> str:
     """Keeps clients from sending updates to the leader that they knew before a read-only failover, also in a replay."""
-    if worker != ANY_IDLE_WORKER and any(map(has_two_leaders, loop.fault_scheduler.active_faults.values())):
+    is_demanded = loop.demands and loop.demands.load.has_sent(worker)
+    if is_demanded or (
+        worker != ANY_IDLE_WORKER and any(map(has_two_leaders, loop.fault_scheduler.active_faults.values()))
+    ):
         return loop.home_node_of(loop.workers[worker])
     return ANY_NODE
 
@@ -92,7 +103,7 @@ def run_fault_free_baseline(loop: LoopState) -> None:
         check_enough_ops_succeeded_before_faults(log)
         and not log.faults.steps  # A triggered fault can start early, and a new scheduler would start it again.
         and loop.end_ns < loop.latest_end_ns
-        and not loop.should_stop_load()
+        and not loop.are_faults_over()
     ):
         delay_ns = min(RETRY_INTERVAL_NS, loop.latest_end_ns - loop.end_ns)
         loop.end_ns += delay_ns
@@ -110,13 +121,17 @@ def run_load_until_fault_finishes(loop: LoopState) -> None:
     """
     while (
         (loop.elapsed_ns() < loop.end_ns or loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults))
-        and loop.elapsed_ns() < loop.end_ns + loop.log.recovery_timeout_ns + compute_extra_load_ns(loop)
+        and loop.elapsed_ns() < loop.end_ns + loop.log.recovery_timeout_ns + _measure_waited_ns(loop)
         and not loop.log.nodes.abandoned
-        and not loop.should_stop_load()
+        and not loop.are_faults_over()
     ):
         note = "extended after an outage" if loop.elapsed_ns() < loop.end_ns else "extended until the fault is over"
         run_load(loop, loop.elapsed_ns() + RETRY_INTERVAL_NS, note)
         loop.log.times.extended_ns = max(0, loop.elapsed_ns() - loop.plan.end_ns)
+
+
+def _measure_waited_ns(loop: LoopState) -> int:
+    return loop.demands.measure_waited_ns(loop.elapsed_ns()) if loop.demands else 0
 
 
 def extend_run_if_coverage_too_low(loop: LoopState) -> None:
@@ -142,7 +157,7 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     # runs use a longer interval.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
-        if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
+        if loop.elapsed_ns() >= loop.latest_end_ns or loop.are_faults_over():
             break
         if unmet and not loop.unrecovered_faults and has_live_leader(log):
             inject_extra_fault_for_coverage(loop, next(iter(unmet.values())))
@@ -161,7 +176,7 @@ def _can_extend_run(loop: LoopState) -> bool:
     Returns False if the cluster seems stuck: it has served no operation since the last fault, despite having had time
     to elect a leader. Extra time could let a stuck cluster recover, which would hide a liveness violation.
     """
-    if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load() or loop.log.nodes.abandoned:
+    if loop.end_ns >= loop.latest_end_ns or loop.are_faults_over() or loop.log.nodes.abandoned:
         return False
     grace_ns = round(loop.cluster.timing.election_grace_ns * loop.log.time_scale)
     return has_op_succeeded_since_last_heal(loop.log, loop.elapsed_ns(), grace_ns)

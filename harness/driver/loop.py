@@ -11,6 +11,7 @@ are:
 | `recovery.py` | healing all faults, and waiting for the cluster to recover |
 | `final_load.py` | going on with the load until the store serves as it did before |
 | `overtime.py` | waiting beyond the recovery timeout |
+| `known_waits.py` | skipping that wait for a failure that the search knows |
 | `standstills.py` | giving up on a store that serves nothing |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
 | `examination.py` | the final reads after a violation |
@@ -21,7 +22,8 @@ are:
 | `operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
 | `fault_timing.py` | delaying and prolonging faults for a slow store |
-| `sick_leaders.py` | making room for the wait under a sick leader |
+| `demands.py` | waiting until the store serves (`demanded_load.py`) and catches up (`catch_up.py`) |
+| `sick_leaders.py` | making up for an outage under a sick leader |
 | `failover_load.py` | sending only reads during some failovers |
 | `inspection.py` | reading the changed keys (`changed_keys.py`) at nodes that have recovered |
 | `promotion.py` | letting such a node lead, if only leaders serve reads |
@@ -32,6 +34,7 @@ are:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -40,14 +43,22 @@ from splitbrain.harness.cluster import Cluster, ClusterTiming
 from splitbrain.harness.config.load_variation import list_disabled_requests_of_workload, list_flexible_workloads
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import COMPARISON_SIDES
+from splitbrain.harness.diagnosis.lowered import SkippedCheck
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker, PersistentAdapterError
+from splitbrain.harness.driver.demanded_load import DemandedLoad
+from splitbrain.harness.driver.demands import Demands
 from splitbrain.harness.driver.examination import examine_disagreements, examine_stopped_run
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_load import run_final_load
 from splitbrain.harness.driver.final_members import await_members
 from splitbrain.harness.driver.final_phases import run_phases_after_final_reads, run_phases_before_final_reads
-from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, run_final_reads
+from splitbrain.harness.driver.final_reads import (
+    await_convergence,
+    begin_replica_comparison,
+    compare_replicas,
+    run_final_reads,
+)
 from splitbrain.harness.driver.final_restart import run_final_restart
 from splitbrain.harness.driver.first_leader import await_first_leader
 from splitbrain.harness.driver.inspection import Inspector
@@ -63,7 +74,9 @@ from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults
 from splitbrain.harness.driver.standstills import give_up_if_unavailable
 from splitbrain.harness.driver.worker import Worker
+from splitbrain.harness.faults.compound.catalog import makes_demands
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, warn_if_trigger_delay_too_short
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.record.fault_history import find_nodes_with_unhealed_faults
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.read_only_failovers import is_read_only_failover
@@ -81,6 +94,7 @@ from splitbrain.workloads.varied_load import VariedLoad
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
 # the measured latency would be mostly queueing time.
 COMPARISON_CLIENTS_PER_NODE = 2
+STOPPED_BEFORE_REPLICAS = SkippedCheck(Check.REPLICAS, "the run stopped at its first anomaly")
 
 
 def create_run_loop_state(
@@ -115,6 +129,9 @@ def create_run_loop_state(
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     phase_types = dict.fromkeys(WORKLOADS[name].final_phase for name in plan.workloads)
     log.operations.has_answers = True
+    slumps, demands = SlumpDetector(log), None
+    if not log.capabilities.is_deterministic and (plan.varies_settings or any(map(makes_demands, log.schedule))):
+        demands = Demands(log, DemandedLoad(load, mix, plan), slumps)
     return LoopState(
         plan=plan,
         cluster=cluster,
@@ -131,8 +148,9 @@ def create_run_loop_state(
         latest_end_ns=latest_end_ns,
         error_tracker=ErrorTracker(log),
         fault_timing=FaultTiming(log, latest_end_ns, is_replay=is_replay, cluster_timing=cluster.timing),
-        slumps=SlumpDetector(log),
-        inspector=Inspector(log, load, mix) if plan.inspects_nodes else None,
+        slumps=slumps,
+        demands=demands,
+        inspector=Inspector(log, demands.load if demands else load, mix) if plan.inspects_nodes else None,
         mix=mix,
     )
 
@@ -220,6 +238,7 @@ def run_all_test_phases(loop: LoopState) -> None:
     """
     if warning := warn_if_trigger_delay_too_short(loop.log.schedule, loop.cluster.event_latency_ns):
         loop.progress.print_message(warning)
+    _connect_demands(loop)
     try:
         if not _start_run(loop):
             return
@@ -228,10 +247,12 @@ def run_all_test_phases(loop: LoopState) -> None:
         run_load_until_fault_finishes(loop)
         extend_run_if_coverage_too_low(loop)
         loop.log.times.load_end_ns = loop.elapsed_ns()
+        _end_demands(loop)
         heal_all_faults(loop)
         if loop.log.ending.stopped_at_violation:
             _begin_final_phase(loop)
             examine_stopped_run(loop)
+            loop.log.skipped_checks += [STOPPED_BEFORE_REPLICAS] if loop.read_replica else []
             return
         run_final_load(loop)
         give_up_if_unavailable(loop)
@@ -250,7 +271,21 @@ def run_all_test_phases(loop: LoopState) -> None:
     except PersistentAdapterError:
         return
     finally:
+        _end_demands(loop)
         loop.recording.close()
+
+
+def _connect_demands(loop: LoopState) -> None:
+    if demands := loop.demands:
+        demands.reply, demands.print_message = loop.reply_to_demand, loop.progress.print_message
+        demands.now_ns = loop.elapsed_ns
+        if loop.read_replica:
+            demands.compare_replicas = partial(begin_replica_comparison, loop, circumstance="no client wrote")
+
+
+def _end_demands(loop: LoopState) -> None:
+    if loop.demands:
+        loop.demands.cancel()
 
 
 def _begin_final_phase(loop: LoopState) -> None:

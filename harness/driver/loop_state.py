@@ -13,6 +13,7 @@ from splitbrain.harness.analysis.live_rules import NodeExits, SlumpDetector
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
+from splitbrain.harness.driver.demands import Demands
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.frozen_reads import FrozenReadDetector
@@ -77,6 +78,7 @@ class LoopState:
     fault_timing: FaultTiming
     slumps: SlumpDetector
     inspector: Inspector | None = None
+    demands: Demands | None = None  # None in simulated time, and if nothing can make one
     mix: WorkloadMix | None = None  # the workloads without timers; None if the operations are recorded ones
 
     # The following fields are optional. The code that creates the loop may set them before the run starts.
@@ -94,6 +96,8 @@ class LoopState:
     list_down_nodes: Callable[[Collection[str]], list[str]] = lambda _responders: []
     stop_restarting: Callable[[str], None] = lambda _node: None
     end_load: Callable[[], None] = lambda: None
+    continue_load: Callable[[], None] = lambda: None
+    reply_to_demand: Callable[[str, bool], None] = lambda _fault_id, _is_met: None
 
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
     most_steps: dict[str, int] = field(default_factory=dict)  # in a successful transaction, by workload
@@ -189,6 +193,10 @@ class LoopState:
             if self.exits.find_crash_looping_nodes(window_start_ns):
                 return True
         return log.ending.stopped_at_violation or self.is_cluster_lost()
+
+    def are_faults_over(self) -> bool:
+        """After a missed demand, another fault might repair the store. The final phases still run."""
+        return bool(self.log.ending.missed_demand) or self.should_stop_load()
 
     def has_operations_in_flight(self) -> bool:
         return len(self.idle_workers) < len(self.workers)

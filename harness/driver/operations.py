@@ -124,6 +124,8 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         _append_history_event(loop, worker, completed, at_ns, details)
     if (responder := get_actual_responding_node(completion.attempts)) is not None:
         loop.recording.append_line(RESPONDERS_FILE, {"op": completion.op, "node": responder})
+    if loop.demands:
+        loop.demands.load.record_completion(invoked, completed, completion, loop.invoked_ns[worker.number])
     if loop.inspector:
         loop.inspector.observe(invoked, completed, completion)
     else:

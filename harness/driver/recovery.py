@@ -29,7 +29,8 @@ from splitbrain.workloads.load import Invocation
 def heal_all_faults(loop: LoopState) -> None:
     """Ends all faults, and then waits, with a timeout, until they are healed and no operation is in flight."""
     end_or_cancel_remaining_faults(loop)
-    if loop.log.ending.stopped_at_violation:  # Otherwise a fault may still need the requests in flight to take effect.
+    # Otherwise a fault may still need the requests in flight to take effect.
+    if loop.log.ending.stopped_at_violation or loop.log.ending.missed_demand:
         loop.end_load()
     deadline_ns = loop.new_recovery_deadline()
     started_ns = loop.cluster.now()

@@ -68,7 +68,9 @@ class ReplicaComparison:
         *,
         lag_timeout_ns: int = 0,
         read_history: Callable[[], Sequence[Mapping[str, Any]]] = tuple,
+        circumstance: str = "all faults had healed",
     ) -> None:
+        self._circumstance = circumstance
         self._nodes, self._read_replica, self._used_keys = nodes, read_replica, used_keys
         self._start_ns, self._recovery_ns = start_ns, recovery_ns
         self._lag_timeout_ns, self._read_history = lag_timeout_ns, read_history
@@ -114,7 +116,7 @@ class ReplicaComparison:
         if self._lag and stable_ns < self._lag_timeout_ns:
             self.longest_lag_ns = max(self.longest_lag_ns, stable_ns)
             return
-        finding = _divergence_finding(self._differences, self._stable_since_ns, stable_ns)
+        finding = _divergence_finding(self._differences, self._stable_since_ns, stable_ns, self._circumstance)
         self.finding = _add_lag(finding, self._lag) if self._lag else finding
         self.is_complete = True
         self.summary = f"the replicas differ in {format_count(len(self._differences), 'key')}"
@@ -159,7 +161,7 @@ def find_keys_where_replicas_differ(states: Mapping[str, Mapping[str, Any]]) -> 
     return differences
 
 
-def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int) -> Finding:
+def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int, circumstance: str) -> Finding:
     key, values = next(iter(differences.items()))
     groups: dict[str, list[str]] = {}
     for node, value in values.items():
@@ -171,7 +173,7 @@ def _divergence_finding(differences: Differences, since_ns: int, stable_ns: int)
         lines.append(f"{join_with_and(nodes)} {verb} {_format_differing_value(value, groups.keys())}")
     if len(differences) > 1:
         lines.append(f"they also differ in {format_count(len(differences) - 1, 'other key')}")
-    lines.append(f"all faults had healed, and the difference did not change for {stable_ns / SECOND:.0f} s")
+    lines.append(f"{circumstance}, and the difference did not change for {stable_ns / SECOND:.0f} s")
     (_, rarest), (_, next_rarest), *_ = minority_first
     outlier = rarest[0] if len(rarest) == 1 < len(next_rarest) else ""
     return Finding(

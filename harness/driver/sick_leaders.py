@@ -2,29 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import makes_leader_sick
-from splitbrain.harness.faults.compound.records import WAITS_PER_SICKNESS
 from splitbrain.harness.record.run_log import RunLog
-from splitbrain.harness.record.sick_periods import compute_client_margin_ns, list_outages
-from splitbrain.harness.util.units import SECOND
-
-
-def add_outage_limit(log: RunLog, fault: Fault) -> Fault:
-    """The limit stays out of the schedule, so that a replay follows the adapter's current recovery timeout."""
-    if not makes_leader_sick(fault):
-        return fault
-    return replace(fault, parameters={**fault.parameters, "outage_seconds": _compute_outage_limit_ns(log) / SECOND})
-
-
-def compute_extra_load_ns(loop: LoopState) -> int:
-    """Returns for how much longer than other faults the active one may need the load."""
-    is_sick = any(map(makes_leader_sick, loop.fault_timing.active_exclusive_faults(loop.unrecovered_faults)))
-    return WAITS_PER_SICKNESS * _compute_outage_limit_ns(loop.log) if is_sick else 0
+from splitbrain.harness.record.sick_periods import list_outages
 
 
 def would_repeat_outage(log: RunLog, fault: Fault) -> bool:
@@ -50,7 +33,3 @@ def make_up_for_outage(loop: LoopState, fault: Fault) -> None:
     loop.fault_timing.latest_end_ns += delay_ns
     loop.fault_scheduler.postpone_end(delay_ns)
     log.times.faults_end_ns += delay_ns
-
-
-def _compute_outage_limit_ns(log: RunLog) -> int:
-    return log.max_outage_ns + compute_client_margin_ns(log)

@@ -1,24 +1,16 @@
 """Gives up on a store that serves nothing, although no fault is in force. That is a *standstill*.
 
-Usually that takes the whole overtime. A standstill is *known* if an earlier run of the search has waited in vain for
-one with the same error (`harness/search/known_outages.py`). The wait is then *cut short* at the recovery timeout. Such
-a run cannot tell a slow recovery from none, so it proves no violation of liveness.
-
-With the default timeouts, the overtime is two minutes. A search would spend them in every run that meets the same
-livelock, and learn nothing new. A store that still serves something, or fails with another error, gets the whole wait.
-Errors are compared without their numbers.
+Usually that takes the whole overtime. The wait for a known standstill (`known_waits.py`) is cut short at the recovery
+timeout, and so are all later waits of that run. Its symptom is the clients' error alone.
 """
 
 from __future__ import annotations
 
-import re
-
 from splitbrain.harness.diagnosis.observation import Standstill
 from splitbrain.harness.driver.final_reads import send_to_every_node
+from splitbrain.harness.driver.known_waits import name_error
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.record.calm_periods import list_calm_periods
-from splitbrain.harness.record.client_errors import list_most_frequent_errors
-from splitbrain.harness.util.secrets.masking import mask_secrets
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -67,8 +59,6 @@ def _measure_standstill(loop: LoopState, *, is_cut_short: bool) -> Standstill | 
     failed = [op for op in log.operations.failed if op.at_ns > max(loop.last_served_ns, calm_ns)]
     if not failed or now_ns - failed[0].at_ns < timeout_ns or any(op.adapter_error for op in failed):
         return None
-    errors = list_most_frequent_errors(op for op in failed if op.at_ns <= failed[0].at_ns + timeout_ns)
-    if not errors:
+    if not (error := name_error(log, failed[0].at_ns)):
         return None
-    error = re.sub(r"\d+", "#", mask_secrets(errors[0].message))
     return Standstill(error, round((now_ns - failed[0].at_ns) / SECOND, 1), is_cut_short)

@@ -78,6 +78,7 @@ class FaultLifecycle:
         self._recovery_timeout_seconds = recovery_timeout_seconds or 0
         # `resolved` says which nodes a target such as `leader` turned out to be. Every progress report includes it.
         self.resolved: dict[str, Any] = {"leader": leader}
+        self.is_demand_met: bool | None = None  # the loop's reply; see `compound/demands.py`
         self._heal_requested = threading.Event()
         self._is_abandoned = False
         self._on_progress = on_progress

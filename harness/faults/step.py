@@ -77,6 +77,7 @@ class FaultStep(msgspec.Struct, frozen=True):
     # too can widen a window enough, above all on a busy machine.
     traps: tuple[RecordedHold, ...] = ()
     kill_duration_ns: int = 0  # from the start until the last of the nodes had been killed
+    fault_type: str = ""  # that a simple step stands for, if its effect does not say
 
     @property
     def takes_nodes_down(self) -> bool:

@@ -2,6 +2,7 @@
 
 A fault is in force from its request until it has been undone, whether or not its nodes have opened their ports since.
 One that changes the membership is undone only once that is confirmed, since the members are restored meanwhile.
+The move `steps` is in force only while one of its steps is.
 
 A node's crash also ends a calm period, and its exit begins a new one, because the store then has to recover again.
 
@@ -19,7 +20,7 @@ For example, one fault is in force from 10 s to 15 s, another from 12 s to 20 s,
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -28,6 +29,7 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.reconfiguration import LEAVING
 from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.compound.catalog import takes_steps
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import RecordedExit
 from splitbrain.harness.util.units import NEVER_NS, SECOND
@@ -130,9 +132,27 @@ def _iter_times_in_force(log: RunLog, without_fault: str = "") -> Iterator[tuple
         phases = {step.phase for step in steps}
         if fault.id == without_fault or phases.isdisjoint({FaultPhase.REQUESTED, FaultPhase.INSTALLED}):
             continue
+        if takes_steps(fault) and FaultPhase.HEAL_FAILED not in phases:
+            yield from _iter_times_of_steps(steps)
+            steps = [step for step in steps if step.phase != FaultPhase.STEP and LEAVING in step.resolved]
+            if not steps:
+                continue
         changes_membership = FAULT_TYPES[fault.family].changes_membership and FaultPhase.INSTALLED in phases
         if changes_membership or any(LEAVING in step.resolved for step in steps):
             ends = {FaultPhase.HEAL_CONFIRMED}
         else:
             ends = {FaultPhase.HEALED, *FINAL_PHASES} - {FaultPhase.HEAL_FAILED}
         yield steps[0].at, min((step.at for step in steps if step.phase in ends), default=NEVER_NS)
+
+
+def _iter_times_of_steps(records: Sequence[FaultProgress]) -> Iterator[tuple[int, int]]:
+    starts_ns: dict[tuple[int, str], int] = {}
+    for record in records:
+        evidence = record.evidence
+        for node in evidence.get("nodes", ()) if record.phase == FaultPhase.STEP else ():
+            if "step" in evidence:
+                starts_ns[evidence["step"], node] = record.at - evidence.get("age_ns", 0)
+            else:
+                yield starts_ns.pop((evidence["undoes"], node)), record.at
+    end_ns = next((record.at for record in records if record.phase in {FaultPhase.HEALED, *FINAL_PHASES}), NEVER_NS)
+    yield from ((start_ns, end_ns) for start_ns in starts_ns.values())

@@ -38,9 +38,12 @@ def list_outages(log: RunLog) -> list[SickPeriod]:
     return [period for period in list_sick_periods(log) if period.sickness.is_outage]
 
 
-def measure_sick_ns(log: RunLog, until_ns: int) -> int:
-    """Returns for how long sick leaders and their controls have kept updates from succeeding."""
+def measure_unloaded_ns(log: RunLog, until_ns: int) -> int:
+    """Returns for how long sick leaders and their controls, or quiet steps, have kept updates from succeeding."""
     total_ns = 0
+    for fault in log.schedule:
+        times_ns = [min(step.at, until_ns) for step in log.faults.steps if step.fault == fault.id]
+        total_ns += times_ns[-1] - times_ns[0] if times_ns and fault.parameters.get("is_quiet") else 0
     for period in list_sick_periods(log):
         end_ns = max(step.at for step in log.faults.steps if step.fault == period.fault.id)
         total_ns += max(0, min(end_ns, until_ns) - period.start_ns)

@@ -75,7 +75,7 @@ class Recovery(msgspec.Struct):
     # A step that the nodes provably did not take, such as "commit" in the simulator, and what they showed.
     stuck_step: tuple[str, str] | None = None
     has_lacked_probe: bool = False  # Reads lagged after the final restart, and no workload could send an update.
-    standstill: Standstill | None = None  # at which the loop gave up
+    standstill: Standstill | None = None  # a wait in vain, with or without the overtime
 
 
 class ClockStep(msgspec.Struct, frozen=True):
@@ -211,11 +211,15 @@ class Expectations(msgspec.Struct):
     """What the adapter and earlier runs say about the store."""
 
     survives_power_cuts: bool = True
+    is_durable: bool = True
+    survives_minority_loss: bool | None = None
+    served_absences: list[str] = []  # under which earlier runs were served; see `harness/analysis/majorities.py`
     promised_moves: list[str] = []  # the compound faults under which the adapter forbids an outage
     signatures: set[str] = msgspec.field(default_factory=set, name="expected_signatures")  # of earlier violations
     is_hurried: bool = False  # see `harness/driver/examination.py`
     replays_operations: bool = False
-    standstill_errors: tuple[str, ...] = ()  # of the known ones; see `harness/driver/standstills.py`
+    standstill_errors: tuple[str, ...] = ()  # the symptoms of known waits; see `harness/driver/known_waits.py`
+    stops_at_anomaly: bool = False  # as with `--stop-at-violation`, but by the choice of a search
 
 
 class Ending(msgspec.Struct):
@@ -224,4 +228,5 @@ class Ending(msgspec.Struct):
     completed: bool = False  # The main loop has gone through all of its phases.
     interrupted: bool = False
     stopped_at_violation: bool = False
+    missed_demand: str = ""  # why the load ended early, if a demand was not met; see `harness/driver/demands.py`
     trace_hash: str = ""  # a digest of all events of a simulated run

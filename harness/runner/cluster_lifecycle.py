@@ -157,7 +157,7 @@ def run_scenario_on_cluster(
             )
             loop.before_load = partial(_prepare_for_load, scenario, session, folder)
             loop.may_add_faults = search_history is not None
-            if plan.stop_at_violation:
+            if plan.stop_at_violation or log.expected.stops_at_anomaly:
                 streaming_checks = _start_streaming_checks(plan, folder)
                 loop.has_found_violation = streaming_checks.has_found_violation
             session.run_test(loop)

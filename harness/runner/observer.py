@@ -98,6 +98,7 @@ class _Observer:
             is_complete,
             avoided=collect_avoided(log.plan),
             standstill=log.recovery.standstill,
+            has_stopped_early=log.ending.stopped_at_violation,
         )
 
     def find_suspect_fault(self) -> SuspectFault | None:

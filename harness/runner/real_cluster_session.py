@@ -78,6 +78,8 @@ class RealClusterSession:
         loop.list_down_nodes = self.cluster.list_down_nodes
         loop.stop_restarting = self.cluster.stop_restarting
         loop.end_load = self.cluster.end_load
+        loop.continue_load = self.cluster.continue_load
+        loop.reply_to_demand = self.cluster.reply_to_demand
         if loop.may_add_faults and loop.plan.varies_settings:
             detector = RareEffectDetector(self.cluster.nodes, self.cluster.backend.disks)
             loop.follow_ups = FollowUps(self._log, detector.take_effects, detector.count_syncs)

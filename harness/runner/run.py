@@ -79,6 +79,7 @@ def run_plan(
     expected: Collection[str] = (),
     standstill_errors: Collection[str] = (),
     opens_night: bool = False,
+    stops_at_anomaly: bool = False,
 ) -> RunResult:
     """Plans, performs and analyzes one run, and stores everything in a new run folder.
 
@@ -87,7 +88,8 @@ def run_plan(
     With `use_search_memory`, `--faults chaos` on real nodes prefers the faults that earlier runs have tried least,
     mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs. Without
     it, the faults depend only on the seed. `earlier_results` are those of the same series. A campaign instead passes
-    its violations so far (`expected`), its known standstills, and whether the run is its configuration's first.
+    its violations so far (`expected`), its known waits, and whether the run is its configuration's first.
+    With `stops_at_anomaly`, a run of chaos on real nodes ends once its history is invalid.
 
     Raises:
         UsageError: The spec is invalid, or its build does not exist.
@@ -130,6 +132,7 @@ def run_plan(
         expected=signatures,
         is_hurried=is_hurried,
         standstill_errors=(*standstill_errors, *list_standstill_errors(observations, known)),
+        stops_at_anomaly=stops_at_anomaly and plan.varies_settings,
     )
 
 
@@ -145,6 +148,7 @@ def run_scenario(
     expected: Collection[str] = (),
     is_hurried: bool = False,
     standstill_errors: tuple[str, ...] = (),
+    stops_at_anomaly: bool = False,
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
@@ -163,6 +167,7 @@ def run_scenario(
     adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
     log = _create_run_log(scenario, adapter, search_history, expected)
     log.expected.is_hurried, log.expected.standstill_errors = is_hurried, standstill_errors
+    log.expected.stops_at_anomaly = stops_at_anomaly
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)
@@ -217,6 +222,8 @@ def _create_run_log(
     log.recovery.declared_timeout_seconds = adapter.capabilities.recovery_timeout_seconds
     log.expected.replays_operations = scenario.operations is not None
     log.expected.survives_power_cuts = adapter.capabilities.survives_power_cuts
+    log.expected.is_durable = adapter.capabilities.durable
+    log.expected.survives_minority_loss = adapter.capabilities.survives_minority_loss
     log.expected.promised_moves = [
         move.name for move in sick_leader_scenarios.MOVES if getattr(adapter.capabilities, move.promise)
     ]
@@ -225,6 +232,8 @@ def _create_run_log(
     log.expected.signatures = {*expected, scenario.signature} - {""}
     if search_history:
         log.expected.signatures |= collect_signatures(search_history.observations)
+        # Without a known leader, nothing shows whether a node has the same part as in an earlier run.
+        log.expected.served_absences = search_history.served_absences if scenario.plan.has_leader else []
         log.faults.earlier_places = search_history.places
         for kind in list_known_outages(scenario.plan, search_history):
             log.caveats.append(f"not tested: {kind}, under which an earlier run had an outage")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -79,6 +79,8 @@ class RunResult(msgspec.Struct):
     excused_crashes: list[ExcusedCrash] = []
     lowered: list[Lowered] = []  # what else the review has lowered, or filed under a finding
     skipped_checks: list[SkippedCheck] = []
+    # The longest time without a successful update while faults kept some nodes out, and left a connected majority.
+    longest_pause_seconds: float | None = None
     examination: list[ExaminedKey] = []
     caveats: list[str] = []  # what the run did not test or check, and the checker's warnings
     adapter_check_skipped: bool = False
@@ -151,6 +153,7 @@ def make_run_result_from_analysis(scenario: Scenario, log: RunLog, analysis: Run
         excused_crashes=analysis.excused_crashes,
         lowered=analysis.lowered,
         skipped_checks=analysis.skipped_checks,
+        longest_pause_seconds=analysis.longest_pause_seconds,
         examination=list_examined_keys(log, analysis.verdicts),
         caveats=analysis.caveats,
         operations={type_: count_by_type[type_] for type_ in ("ok", "fail", "info")},
@@ -177,6 +180,13 @@ def count_faults_in_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRol
     Only runs that passed or found a violation count, because the other runs have proved nothing.
     """
     return sum_faults_by_role([result.faults_by_role for result in _select_conclusive(results)])
+
+
+def describe_longest_pause(pauses_seconds: Iterable[float | None]) -> list[str]:
+    """Returns at most one line."""
+    if not (measured := [seconds for seconds in pauses_seconds if seconds is not None]):
+        return []
+    return [f"the longest time without updates while a majority was up was {max(measured):.1f} s"]
 
 
 def summarize_caveats(results: Sequence[RunResult]) -> list[str]:

@@ -24,6 +24,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
 from splitbrain.harness.faults.compound.leader_election_scenarios import PROMOTION
+from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
 from splitbrain.harness.faults.crashes.crash import CRASH, MINORITY_VARIANT, list_weighted_crash_fault_names
 from splitbrain.harness.faults.crashes.records import CrashParameters, is_first_start_crash
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
@@ -40,11 +41,13 @@ from splitbrain.harness.faults.scheduling.aims import (
 from splitbrain.harness.faults.scheduling.cluster_size import fault_fits_cluster
 from splitbrain.harness.net.request_faults import RequestFaultKind
 from splitbrain.harness.search.fault_conditions import can_give
+from splitbrain.harness.search.step_limits import can_take_steps
 from splitbrain.harness.topology import Topology
 
 # In a single-node cluster, all of these fault targets mean the same node. For example, `kill:one` is the same as
 # `kill:all`. To avoid duplicates, each fault type then uses only the first of these targets that it supports.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
+STEPS_KIND = f"{COMPOUND.name}:{STEPS_MOVE}"
 
 
 def should_track_faults_across_runs(plan: Plan) -> bool:
@@ -104,6 +107,8 @@ def allowed_variants_by_fault_type(plan: Plan, unavailable_types: Collection[str
     kinds_by_type[COMPOUND.name] = list_supported_compound_faults(
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
     )
+    if not can_take_steps(plan, excluded):
+        kinds_by_type[COMPOUND.name] = [kind for kind in kinds_by_type[COMPOUND.name] if kind != STEPS_KIND]
     if plan.roles:
         kinds_by_type = {
             fault_type: _spread_kinds_over_roles(fault_type, kinds, plan.topology)

@@ -4,6 +4,7 @@ The schedule is a sequence of *episodes*, each of which is one of the following:
 
 - A *mixture*: up to three simple faults that overlap, such as a partition, a kill and a clock skew.
 - One fault with several steps, which runs alone: a crash, a compound fault, a write fault or maintenance.
+- Simple steps at random (`harness/faults/compound/random_steps.py`), which also run alone.
 - A request fault, alone or together with a fault that can cause a failover.
 - Holds of single threads, which also accompany other faults (`hold_planner.py`).
 
@@ -26,6 +27,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_named_kind, parse_fault_type_from_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND
+from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
@@ -43,7 +45,7 @@ from splitbrain.harness.search.allowed_faults import (
     list_avoided_fault_types,
     list_enabled_opt_in_faults,
 )
-from splitbrain.harness.search.fault_strengths import FaultStrengths
+from splitbrain.harness.search.fault_strengths import FaultStrengths, choose_steps_seconds
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
 from splitbrain.harness.search.kind_order import draw_dense_move, has_untried_moves, score_kinds
@@ -53,13 +55,21 @@ from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFault
 from splitbrain.harness.util.units import SECOND
 
 # Raise it when a change makes chaos hit bugs at other rates. Marks then learn their usual rates again.
-PLANNER_VERSION = 4
+PLANNER_VERSION = 5
 MIXTURE = "mixture"
 WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
-TIME_SHARES = {"compound": 0.41, "crash": 0.43, MIXTURE: 0.07, WRITE_FAULT: 0.04, "request": 0.03, "maintenance": 0.02}
+TIME_SHARES = {
+    STEPS_MOVE: 0.3,
+    "compound": 0.29,
+    "crash": 0.3,
+    MIXTURE: 0.05,
+    WRITE_FAULT: 0.028,
+    "request": 0.02,
+    "maintenance": 0.012,
+}
 # Multiplies the share of compound faults while one is untried, and then that of mixtures while a fault type is.
 UNTRIED_BOOST = 2
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
@@ -67,8 +77,8 @@ UNTRIED_BOOST = 2
 MAX_CATCH_UP_SHARE = 0.15
 
 # Consecutive seeds open their runs with these in turn. Only an opening meets a cluster before its first snapshot.
-OPENINGS = (WRITE_FAULT, COMPOUND.name, MIXTURE, COMPOUND.name)
-MIN_OPENING_CHOICES = {WRITE_FAULT: 4, COMPOUND.name: 6, MIXTURE: 32}  # among the least tried kinds
+OPENINGS = (WRITE_FAULT, COMPOUND.name, MIXTURE, COMPOUND.name, STEPS_MOVE)
+MIN_OPENING_CHOICES = {STEPS_MOVE: 1, WRITE_FAULT: 4, COMPOUND.name: 6, MIXTURE: 32}  # among the least tried kinds
 # A shorter run may go without write faults, whose interception slows all of its writes. Such runs also show whether a
 # failure needs them.
 ALWAYS_WRITE_FAULTS_SECONDS = 60.0
@@ -112,7 +122,7 @@ def plan_chaos_schedule(
     kinds_by_type = drop_known_outages(kinds_by_type, plan, search_history)
     excluded_types = excluded_fault_types(plan, unavailable_types)
     may_stop_clocks = CLOCK.name in kinds_by_type.keys() - excluded_types
-    strengths = FaultStrengths(plan, search_history, may_stop_clocks=may_stop_clocks)
+    strengths = FaultStrengths(plan, search_history, excluded_types, may_stop_clocks=may_stop_clocks)
     planner = _EpisodePlanner(plan, search_history, kinds_by_type, strengths)
     # Every run must include the user-defined faults, and the faults that the user has aimed at a particular node or
     # group of nodes. If these had to compete with all other faults, they might never be chosen.
@@ -137,6 +147,8 @@ def _episode_type_of(kind: str) -> str:
     if get_named_kind(kind).fails_writes:
         return WRITE_FAULT
     name = parse_fault_type_from_name(kind)
+    if name == COMPOUND.name and kind.endswith(f":{STEPS_MOVE}"):
+        return STEPS_MOVE
     return name if FAULT_TYPES[name].exclusive or FAULT_TYPES[name].hits_requests else MIXTURE
 
 
@@ -337,7 +349,7 @@ class _EpisodePlanner:
         self._planned_count_by_type[fault_type] += 1
         policy = build_scheduling_rules_for_chosen_nodes(fault_type, self._plan.topology)
         end_ns = start_ns + self._to_scaled_ns(rng.uniform(*policy.timing.duration_seconds))
-        if _episode_type_of(kind) in {COMPOUND.name, WRITE_FAULT}:
+        if _episode_type_of(kind) in {COMPOUND.name, STEPS_MOVE, WRITE_FAULT}:
             end_ns = start_ns + self._to_scaled_ns(SCRIPT_SLOT_SECONDS)
         order = shuffled_copy(rng, self._plan.node_ids)
         number = self._planned_count_by_type[fault_type]
@@ -365,6 +377,8 @@ class _EpisodePlanner:
         all_stats = [stats for kind, stats in self._search_history.kinds.items() if kind in kinds]
         if attempts := sum(stats.attempts for stats in all_stats):
             return sum(stats.seconds for stats in all_stats) / attempts
+        if episode_type == STEPS_MOVE:
+            return choose_steps_seconds(self._plan)
         return (ASSUMED_CRASH_SECONDS if episode_type == CRASH.name else ASSUMED_SECONDS) * self._plan.time_scale
 
     def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:

@@ -41,7 +41,9 @@ SCRIPTED_TYPES_BY_EFFECT = {
 
 def list_step_conditions(step: FaultStep, fault_type: str, kind: str) -> list[Condition]:
     types = _list_simple_types(fault_type, kind)
-    if fault_type in {CRASH.name, COMPOUND.name}:
+    if step.fault_type:
+        types = {step.fault_type}
+    elif fault_type in {CRASH.name, COMPOUND.name}:
         types = SCRIPTED_TYPES_BY_EFFECT.get(step.effect, set()).intersection(types)
     names = [_list_type_conditions(name)[0] for name in sorted(types)]
     if step.effect in CONDITIONS_BY_EFFECT:
@@ -78,7 +80,7 @@ def _list_type_conditions(fault_type: str) -> tuple[str, ...]:
 
 def _list_simple_types(fault_type: str, kind: str) -> Collection[str]:
     if fault_type == COMPOUND.name and kind in COMPOUND_FAULTS:
-        return COMPOUND_FAULTS[kind].fault_types
+        return COMPOUND_FAULTS[kind].fault_types | COMPOUND_FAULTS[kind].optional_types
     if fault_type == CRASH.name:
         return {KILL, "maintenance", *REQUIRED_TYPES_BY_KIND.get(kind, ())}
     return {fault_type}

@@ -79,6 +79,7 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     avoided: list[str] = []
     failover_seconds: list[float] = []
     outages: list[str] = []  # the kinds of fault under which the store stayed stuck
+    served_absences: list[str] = []  # see `harness/analysis/majorities.py`
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
 
@@ -118,6 +119,7 @@ class SearchHistory(msgspec.Struct):
     # By kind of fault. Older time fades, or a change of the planner's shares would starve some types for nights.
     recent_seconds: dict[str, float] = {}
     outages: dict[str, float] = {}  # by kind of fault: `totals.seconds` at its latest outage
+    served_absences: list[str] = []
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
 
     def add_run(self, run: SearchRunRecord) -> None:
@@ -128,6 +130,7 @@ class SearchHistory(msgspec.Struct):
         self.failover_seconds = [*self.failover_seconds, *run.failover_seconds][-MAX_FAILOVERS:]
         self.places.add(run.places)
         self.outages |= dict.fromkeys(run.outages, self.totals.seconds)
+        self.served_absences = sorted({*self.served_absences, *run.served_absences})
         decay = 0.5 ** (run.totals.seconds / RECENT_HALF_LIFE_SECONDS)
         self.recent_seconds = {kind: round(decay * seconds, 3) for kind, seconds in self.recent_seconds.items()}
         for attempt in run.attempts:
@@ -165,7 +168,7 @@ class SearchHistory(msgspec.Struct):
         self.fingerprint = fingerprint
         self.since_change = SearchTotals()
         self.failed_points = []
-        self.outages = {}
+        self.outages, self.served_absences = {}, []
         self.places = PlaceCounts()  # Their keys are valid for one build only.
         self.crash_points.forget_failures()
         for stats in self.kinds.values():

@@ -23,7 +23,7 @@ from splitbrain.harness.faults.admin.maintenance import MAINTENANCE
 from splitbrain.harness.faults.admin.snapshot import SNAPSHOT
 from splitbrain.harness.faults.admin.transfer import TRANSFER
 from splitbrain.harness.faults.catalog import FAULT_TYPES, is_exclusive_fault
-from splitbrain.harness.faults.compound.catalog import makes_leader_sick
+from splitbrain.harness.faults.compound.catalog import makes_demands
 from splitbrain.harness.faults.fault_type import copy_fault_without_parameters
 from splitbrain.harness.faults.process.hold_records import HOLD_TYPE_NAME, KILL_KIND
 from splitbrain.harness.faults.process.kill import KILL
@@ -84,7 +84,7 @@ class HoldPlanner:
         kinds = [kind for kind in self._weights if not kind.endswith(f":{KILL_KIND}")]
         is_mature = self._rng.random() < self._rate_maturity(planned_seconds)
         is_suitable = is_mature or not any(map(is_exclusive_fault, episode))
-        is_suitable &= not any(map(makes_leader_sick, episode))  # An outage must have only one possible cause.
+        is_suitable &= not any(map(makes_demands, episode))  # An outage must have only one possible cause.
         if not kinds or not episode or not is_suitable or self._rng.random() >= ACCOMPANY_PROBABILITY:
             return list(episode)
         hold = replace(self._draw_hold(kinds, start_ns), until=_find_end_ns(episode))

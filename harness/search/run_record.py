@@ -10,10 +10,12 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.review.sick_leaders import list_tolerated_outages
+from splitbrain.harness.analysis.review.majority_outages import NOT_JUDGED
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
+from splitbrain.harness.diagnosis.lowered import Level
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.compound.catalog import takes_steps
 from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
 from splitbrain.harness.faults.crashes.records import Crash, parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.storage.records import DamageParameters
@@ -84,10 +86,18 @@ def summarize_faults_tried_in_run(
         _list_damaged_files(log),
         request_tries=count_request_tries(log.history) if is_checked else {},
         failover_seconds=[each for step in log.faults.steps for each in step.evidence.get(FAILOVERS_EVIDENCE, ())],
-        outages=[format_fault_type_and_variant(each.fault) for each in list_tolerated_outages(log)],
+        outages=_list_tolerated_outages(log, analysis),
+        served_absences=analysis.served_absences,
         places=log.faults.places if is_checked else PlaceCounts(),
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
+
+
+def _list_tolerated_outages(log: RunLog, analysis: RunAnalysis) -> list[str]:
+    """Later runs may skip these sick leaders. If they skipped a violation too, they would pass."""
+    tolerated = [each.signature for each in analysis.lowered if each.to is Level.EXCUSED and each.rule != NOT_JUDGED]
+    faults = (outage.fault for outage in list_outages(log))
+    return [format_fault_type_and_variant(fault) for fault in faults if f"liveness/outage/{fault.kind}" in tolerated]
 
 
 def measure_load_ns(log: RunLog) -> int:
@@ -151,10 +161,11 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
         else:
             duration_ns = max(step.at for step in log.faults.steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
-            if start_ns >= culprit_start_ns or fault.id in outage_ids:
+            if (start_ns >= culprit_start_ns or fault.id in outage_ids) and not takes_steps(fault):
                 # This fault caused an outage or the violation, or started later, so it may have waited long for a
                 # broken store to recover. That wait must not count as testing time, or later runs would choose this
                 # fault type less often. Discard the measured duration, so that the planned one is used below.
+                # Simple steps pay for their waits, which keeps those within their share of a search.
                 duration_ns = 0
             # Later runs use this duration to divide the testing time fairly among the fault types. Record at least the
             # planned duration: even if a fault ends early, the next one does not start any sooner, so the time is used

@@ -148,6 +148,7 @@ MOVED_MODULES = {
         "analysis.logged_errors": "analysis.review.logged_errors",
         "analysis.machine_shortages": "analysis.review.machine_shortages",
         "analysis.node_exits": "analysis.review.node_exits",
+        "analysis.sick_leaders": "analysis.majority_outages",
         "analysis.slowdowns": "analysis.review.slowdowns",
         "analysis.slump_causes": "analysis.review.outage_causes",
         "analysis.check_final_reads": "analysis.final_state",

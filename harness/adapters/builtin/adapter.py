@@ -32,6 +32,7 @@ class Splitbrain(
 
     port = 7001
     events = True
+    survives_minority_loss = True
     maintenance: Sequence[str] = ("take_snapshot",)
     _client, _operations = StoreClient, OPERATIONS
 

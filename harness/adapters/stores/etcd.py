@@ -85,6 +85,7 @@ class Etcd(BasicOperations, SupportsWatch):
 
     packages: Sequence[str] = ("etcd-server",)
     environment: Mapping[str, str] = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
+    survives_minority_loss = True
     settings = DEFAULTS
     varied: Mapping[str, Sequence[Any]] = {
         "snapshot_count": (10, 20, 50, 100, 1000),

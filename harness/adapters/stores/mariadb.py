@@ -113,6 +113,8 @@ class MariaDB(OptionalVariedSql, SupportsReadiness):
     # - A crash or a failed assertion logs "got signal". A deliberate abort does not.
     # - A node whose data differs from that of the others logs "Inconsistency detected" and gives up.
     fails_fast = True
+    # Galera's quorum is a majority of its last primary component, and once that is lost it may need an operator.
+    survives_minority_loss = False
     log_errors: Sequence[str] = (r"\[ERROR\] \S+ got signal \d+", r"\[ERROR\] WSREP: Inconsistency detected")
     settings: Mapping[str, Any] = {
         "flush": (1, 0, 2),  # This setting is innodb_flush_log_at_trx_commit.

@@ -37,6 +37,7 @@ http: "{node.host}:8222"
 jetstream {{ store_dir: "{node.data}", max_memory_store: 64M, max_file_store: 1G, {more} }}
 """
 CLUSTER = 'cluster {{ name: splitbrain, listen: "{node.host}:6222", routes: [{routes}] }}'
+MAX_REPLICAS = 3
 START_SECONDS = 90
 API_SECONDS = 5
 # This error code means that a stream has no such message. The status 404 is not enough to tell, because JetStream also
@@ -201,6 +202,8 @@ class Nats(System):
     def prepare(self) -> Mapping[str, Any]:
         if self.settings["sync_interval"] == "always":
             self.survives_power_cuts = True
+        # Of more nodes, a minority can hold two of the three replicas.
+        self.survives_minority_loss = self.settings.get("node_count", 0) <= MAX_REPLICAS
         if self.settings.get("node_count") == 1:
             # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
             # so its faults keep their usual length.
@@ -230,7 +233,7 @@ class Nats(System):
         return [self.settings.get("program", "nats-server"), "--version"]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        asyncio.run(self.create_when_possible(nodes[0], min(3, len(nodes))))
+        asyncio.run(self.create_when_possible(nodes[0], min(MAX_REPLICAS, len(nodes))))
 
     async def create_when_possible(self, node: Node, replicas: int) -> None:
         """Creates the bucket or stream. Retries until the nodes have elected the leader for JetStream's metadata."""

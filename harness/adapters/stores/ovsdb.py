@@ -85,6 +85,7 @@ class Ovsdb(System, SupportsSet, SupportsCounter):
     """
 
     port = 6641
+    survives_minority_loss = True
     packages: Sequence[str] = ("openvswitch-common",)
     # A server may retry a transaction internally. The long timeout lets clients wait for the final result.
     client_timeout_seconds = 10.0

@@ -73,6 +73,7 @@ class Patroni(OptionalVariedSql):
     """
 
     port = 5432
+    survives_minority_loss = False  # Only the synchronous standby may take over, and in strict mode commits need it.
     packages: Sequence[str] = ("postgresql", "patroni", "etcd-server")
     run_as = "nobody"  # PostgreSQL refuses to run as root, and every image has the user `nobody`.
     environment = Etcd.environment

@@ -33,6 +33,7 @@ class PySyncObj(System, SupportsLocalState):
     """
 
     port = CLIENT_PORT
+    survives_minority_loss = True
     time_scale = 2.0  # Faults last twice as long as usual, because an election takes more than a second.
     survives_power_cuts = False  # PySyncObj syncs neither its journal nor its snapshots.
     # Each node runs this file in a new Python process, which must be able to import PySyncObj. The harness has

@@ -56,6 +56,11 @@ class RabbitMQ(System, SupportsWorkQueue):
         "partition_handling": ("pause_minority", "ignore", "autoheal"),
     }
 
+    @property
+    def survives_minority_loss(self) -> bool:  # type: ignore[override]
+        """A quorum queue has three members by default. Of more nodes, a minority can hold two of them."""
+        return bool(self.settings.get("node_count", 0) <= 3)
+
     def environment(self, node: Node) -> Mapping[str, str]:
         return {
             "HOME": str(node.data),

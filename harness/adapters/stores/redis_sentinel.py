@@ -51,6 +51,8 @@ class RedisSentinel(System):
     port = 6379
     packages: Sequence[str] = ("redis-server", "redis-sentinel")
     time_scale = 2.5  # Faults last 2.5 times as long as usual, because a failover takes three seconds.
+    # Sentinel promotes no replica that has not reached the primary since its own restart.
+    survives_minority_loss = False
     server_settings: Sequence[str] = ("appendonly yes",)
     # The default of `replica-ignore-disk-write-errors` asks for this panic.
     expected_crashes: Sequence[str] = ("Replica was unable to write command to disk",)

@@ -161,6 +161,7 @@ class ZooKeeper(System, SupportsLocalState):
     """ZooKeeper's updates are linearizable. Reads may be stale, but a client never sees an older state than before."""
 
     port = 2181
+    survives_minority_loss = True
     packages: Sequence[str] = ("libzookeeper-java", "libslf4j-java", "default-jre-headless")
     consistency_model = SEQUENTIAL
     # Lengthen the harness's waits, because ZooKeeper takes two seconds to notice an unresponsive peer.

@@ -75,7 +75,7 @@ def separate_parts(
 
 def _overlaps(cause: Outage, outage: Outage) -> bool:
     """What has ended is no part of what has lasted, and a delay accounts only for its own time."""
-    if cause.sick_period or outage.sick_period:
+    if cause.absence or outage.absence:
         return False
     if cause.allowed_ns is None:
         return not outage.has_ended

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.late_recoveries import list_unconfirmed_recoveries
-from splitbrain.harness.analysis.outages import Extent, Outage
-from splitbrain.harness.analysis.review import sick_leaders
+from splitbrain.harness.analysis.outages import MIN_WAITED_SHARE, Extent, Outage
+from splitbrain.harness.analysis.review import majority_outages
 from splitbrain.harness.analysis.review.slowdowns import (
     describe_stall,
     doubt_delay,
@@ -31,8 +31,6 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import NEVER_NS
 
-# The last request of a wait is sent a little before its end.
-MIN_WAITED_SHARE = 0.8
 DAMAGED_NODE = "damaged-node"
 
 
@@ -44,7 +42,7 @@ class Rule(NamedTuple):
 
 def find_lowering(log: RunLog, outage: Outage) -> tuple[Rule, str] | None:
     """A doubt adds nothing to an outage that is no violation anyway."""
-    rules = SICK_LEADER_RULES if outage.sick_period else (*EXCUSES, *(DOUBTS if outage.finding.is_violation else ()))
+    rules = MAJORITY_RULES if outage.absence else (*EXCUSES, *(DOUBTS if outage.finding.is_violation else ()))
     return next(((rule, evidence) for rule in rules if (evidence := rule.find_evidence(log, outage))), None)
 
 
@@ -169,7 +167,7 @@ def _doubt_down_nodes(log: RunLog, outage: Outage) -> str | None:
 
 def _doubt_adapter(log: RunLog, outage: Outage) -> str | None:
     failed = [op for op in log.operations.failed if outage.start_ns <= op.at_ns <= _get_end_ns(outage)]
-    is_of_load = outage.extent in {Extent.SERVICE, Extent.KEY}
+    is_of_load = outage.absence or outage.extent in {Extent.SERVICE, Extent.KEY}
     if is_of_load and 2 * sum(bool(op.adapter_error) for op in failed) > len(failed):
         return "the adapter raised programming errors; see the client errors"
     return None
@@ -201,8 +199,12 @@ def _doubt_faults(log: RunLog, outage: Outage) -> str | None:
 
 
 def _doubt_short_wait(log: RunLog, outage: Outage) -> str | None:
-    """See `harness/driver/standstills.py`."""
-    is_cut_short = log.recovery.standstill and log.recovery.standstill.is_cut_short and outage.allowed_ns is None
+    return describe_short_wait(log) if outage.allowed_ns is None else None
+
+
+def describe_short_wait(log: RunLog) -> str | None:
+    """See `harness/driver/known_waits.py`."""
+    is_cut_short = log.recovery.standstill and log.recovery.standstill.is_cut_short
     return "the store may only recover slowly; `replay` waits in full" if is_cut_short else None
 
 
@@ -213,16 +215,21 @@ DOUBTS = (
     Rule("presumed-share", Level.UNEXPLAINED, _doubt_usual_share),
     Rule("exiting-nodes", Level.UNEXPLAINED, _doubt_down_nodes),
     Rule("adapter-errors", Level.UNEXPLAINED, _doubt_adapter),
+    Rule("short-wait", Level.UNEXPLAINED, _doubt_short_wait),
     Rule("not-promised", Level.UNEXPLAINED, _doubt_promise),
     Rule("external-cluster", Level.UNEXPLAINED, _doubt_external_cluster),
     Rule("machine", Level.UNEXPLAINED, _doubt_machine),
     Rule("fault-in-force", Level.UNEXPLAINED, _doubt_faults),
-    Rule("short-wait", Level.UNEXPLAINED, _doubt_short_wait),
 )
-SICK_LEADER_RULES = (
-    Rule(sick_leaders.NOT_JUDGED, Level.EXCUSED, sick_leaders.find_other_reason),
-    Rule("control", Level.EXCUSED, sick_leaders.find_failed_control),
-    Rule("not-promised", Level.EXCUSED, sick_leaders.find_missing_promise),
+MAJORITY_RULES = (
+    Rule(majority_outages.NOT_JUDGED, Level.EXCUSED, majority_outages.find_other_reason),
+    Rule(majority_outages.NOT_JUDGED, Level.EXCUSED, _find_damage),
+    Rule(majority_outages.NOT_JUDGED, Level.EXCUSED, _find_failed_heal),
+    Rule("control", Level.EXCUSED, majority_outages.find_failed_control),
+    Rule("not-promised", Level.EXCUSED, majority_outages.find_missing_promise),
     Rule("machine", Level.SHORTFALL, _blame_machine),
+    Rule("conflicts", Level.UNEXPLAINED, majority_outages.doubt_rejections),
+    Rule("adapter-errors", Level.UNEXPLAINED, _doubt_adapter),
+    Rule("not-promised", Level.UNEXPLAINED, majority_outages.doubt_promise),
     Rule("machine", Level.UNEXPLAINED, _doubt_machine),
 )

@@ -27,11 +27,12 @@ from splitbrain.harness.analysis.pass_criteria import PassCriterion
 from splitbrain.harness.analysis.review.crashes import CrashReview, review_crashes
 from splitbrain.harness.analysis.review.criteria import review_criteria
 from splitbrain.harness.analysis.review.machine_shortages import blame_machine
+from splitbrain.harness.analysis.review.majority_outages import describe_excused_outage
 from splitbrain.harness.analysis.review.outage_causes import find_crash, list_halts, separate_parts
-from splitbrain.harness.analysis.review.outage_rules import DAMAGED_NODE, find_lowering
-from splitbrain.harness.analysis.review.sick_leaders import describe_excused_outage
+from splitbrain.harness.analysis.review.outage_rules import DAMAGED_NODE, describe_short_wait, find_lowering
 from splitbrain.harness.analysis.run_facts import collect_run_facts
 from splitbrain.harness.analysis.service import ServiceLog
+from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.damage import name_damage
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash, merge_excused_crashes
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
@@ -88,7 +89,9 @@ def review_run(log: RunLog, found: Detections) -> Review:
     review = Review(list(found.anomalies), lowered=crashes.lowered, error_ranges=crashes.error_ranges)
     for checks in REPORTED_CHECKS:
         review.findings += log.findings_of_checks(*checks)
-    review.findings += [*crashes.exits, *log.findings_of_checks(Check.REPLICAS, Check.LOG)]
+    review.findings += crashes.exits
+    for finding in log.findings_of_checks(Check.REPLICAS, Check.LOG):
+        review.add(*_lower_lag(log, finding))
     review.findings += log.findings_of_checks(Check.PASS_CRITERION, Check.HEAL, Check.LIVENESS)
     outages = _review_outages(log, found, crashes, review)
     _review_coverage(log, found, outages, review)
@@ -110,6 +113,17 @@ def review_run(log: RunLog, found: Detections) -> Review:
     return review
 
 
+def _lower_lag(log: RunLog, finding: Finding) -> tuple[Finding, Lowered | None]:
+    if (finding.check, finding.part) != (Check.REPLICAS, LAG) or not (evidence := describe_short_wait(log)):
+        return finding, None
+    return _leave_unexplained(finding, evidence), Lowered.of(finding, Level.UNEXPLAINED, "short-wait", evidence)
+
+
+def _leave_unexplained(finding: Finding, evidence: str) -> Finding:
+    lines = [*finding.lines, f"this is no violation, since {evidence}"]
+    return replace(finding, outcome=Outcome.INCONCLUSIVE, evidence="\n".join(lines))
+
+
 def _review_outages(log: RunLog, found: Detections, crashes: CrashReview, review: Review) -> list[Outage]:
     """Returns those that are failures of their own."""
     causes, parts = separate_parts(log, found.service, found.outages)
@@ -123,7 +137,7 @@ def _review_outages(log: RunLog, found: Detections, crashes: CrashReview, review
         finding, lowered = _lower_outage(log, outage)
         if finding is None:
             review.add(None, lowered)
-            review.caveats += [describe_excused_outage(lowered)] if lowered and outage.sick_period else []
+            review.caveats += [describe_excused_outage(lowered)] if lowered and outage.absence else []
         elif (crash := find_crash(log, outage, halts)) and crash.is_failure and finding.is_violation:
             review.symptoms.append(replace(finding, explained_by=compute_finding_signature(crash), link=Link.NODE))
         elif crash:
@@ -152,8 +166,7 @@ def _lower_outage(log: RunLog, outage: Outage) -> tuple[Finding | None, Lowered 
     if rule.to is Level.EXCUSED:
         return None, lowered
     if rule.to is Level.UNEXPLAINED:
-        lines = [*finding.lines, f"this is no violation, since {evidence}"]
-        return replace(finding, outcome=Outcome.INCONCLUSIVE, evidence="\n".join(lines)), lowered
+        return _leave_unexplained(finding, evidence), lowered
     if rule.name == DAMAGED_NODE:
         return make_finding_for_corrupted_node(finding.node, finding.lines[:1]), lowered
     text = f"{finding.lines[0]}, but {evidence}: run again when this machine is less busy"
@@ -180,6 +193,8 @@ def _review_coverage(log: RunLog, found: Detections, outages: Sequence[Outage], 
         review.add(Finding(Outcome.INCONCLUSIVE, Check.STOPPED), None)
     elif not (ending.completed or has_failure or is_ruled_out):
         review.add(Finding(Outcome.INCONCLUSIVE, Check.ENDED), None)
+    elif not has_failure and (evidence := describe_short_wait(log)):
+        review.add(Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="a full wait", evidence=evidence), None)
     has_failed_early = not ending.completed and (has_failure or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR))
     if has_failed_early or is_ruled_out or log.recovery.stuck_step or log.findings_of_checks(Check.INVARIANT):
         log.skipped_checks.append(SkippedCheck(Check.PASS_CRITERION, "the run ended early"))

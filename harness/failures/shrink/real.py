@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.load_variation import describe_varied_load, list_enabled_requests, list_optional_requests
+from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -37,7 +38,7 @@ from splitbrain.harness.failures.same_failure import (
     has_repeat,
     match_run,
 )
-from splitbrain.harness.failures.shrink import real_passes
+from splitbrain.harness.failures.shrink import real_passes, step_passes
 from splitbrain.harness.failures.shrink.metrics import FailureRate, scenario_digest, scenario_size
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink.simulated import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
@@ -46,6 +47,7 @@ from splitbrain.harness.failures.suspect_faults import (
     rank_suspect_episodes,
 )
 from splitbrain.harness.faults.catalog import describe_fault
+from splitbrain.harness.faults.compound.simple_steps import describe_steps
 from splitbrain.harness.faults.process.hold_records import describe_places, list_held_places
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import (
@@ -80,6 +82,7 @@ ESTIMATED_OVERHEAD_SECONDS = 6.0
 # How long a trial run waits for the cluster to recover, if the failure being shrunk is a node exiting with an error.
 # Such a node often cannot start again, so a longer wait would waste time.
 SHORT_RECOVERY_SECONDS = 6.0
+LASTING_OUTAGE_RULES = frozenset({"reads", "updates", "node", "outage"})
 
 MEASUREMENT_RUNS = 8
 CONTROL_RUNS = 3
@@ -159,6 +162,7 @@ def describe_scenario_settings_and_faults(scenario: Scenario) -> tuple[str, ...]
         lines.append(f"settings: {' '.join(plan.varied_options)}")
     if len(scenario.faults) <= MAX_FAULTS_IN_SUMMARY:
         lines += [f"{fault.family}: {describe_fault(fault, has_leader=plan.has_leader)}" for fault in scenario.faults]
+    lines += filter(None, (describe_steps(step_passes.list_given_steps(fault)) for fault in scenario.faults))
     lines += dict.fromkeys(filter(None, map(name_holds, scenario.faults)))
     if len(unroll_rounds(scenario).faults) > len(scenario.faults):
         lines.append(f"the faults repeat every {scenario.round_ns / SECOND:.1f} s")
@@ -258,6 +262,7 @@ class _RealShrinker:
             return
         self._narrow_holds()
         self._reduce_to_few_episodes()
+        self._shorten_scripts()
         if self.best.faults:
             self._accept_first_candidate([real_passes.keep_faults(self.best, [])])
         self._run_passes(
@@ -275,6 +280,13 @@ class _RealShrinker:
             real_passes.remove_nodes_and_clients,
             lambda best: real_passes.reduce_load(best, self._violation, self._best_run),
         )
+
+    def _shorten_scripts(self) -> None:
+        """Given steps leave little to chance, so one failure is enough. The final measurement catches luck."""
+        if any(map(step_passes.list_given_steps, self.best.faults)):
+            self._accept_first_candidate(real_passes.remove_episodes(self.best, self._rank_episodes()), 1)
+            while self._accept_first_candidate(step_passes.shorten_scripts(self.best), required_failures=1):
+                pass
 
     def _run_passes(self, *passes: Callable[[Scenario], Iterable[Scenario]]) -> None:
         for generate_candidates in passes:
@@ -395,8 +407,8 @@ class _RealShrinker:
         """
         violation = self._violation
         exits_with_error = violation.check == Check.EXIT and violation.part
-        stays_unavailable = violation.check == Check.LIVENESS and violation.rule in {"reads", "updates"}
-        if not exits_with_error and not stays_unavailable:
+        stays_unavailable = violation.check == Check.LIVENESS and violation.rule in LASTING_OUTAGE_RULES
+        if not (exits_with_error or stays_unavailable or (violation.check, violation.part) == (Check.REPLICAS, LAG)):
             return candidate
         recovery_seconds = min(candidate.plan.recovery_seconds, SHORT_RECOVERY_SECONDS)
         return replace_scenario_fields(candidate, recovery_seconds=recovery_seconds)

@@ -14,6 +14,7 @@ from splitbrain.harness.faults.compound import (
     sick_leader_scenarios,
     stale_leader_scenarios,
 )
+from splitbrain.harness.faults.compound.random_steps import STEPS
 from splitbrain.harness.faults.compound.real import run_real_compound_fault, try_start_tracking_fsyncs
 from splitbrain.harness.faults.compound.records import find_invalid_compound_parameters
 from splitbrain.harness.faults.compound.simulated import (
@@ -40,6 +41,7 @@ COMPOUND_FAULTS = {
         *blocked_fsync_scenarios.MOVES,
         *operator_scenarios.MOVES,
         *sick_leader_scenarios.MOVES,
+        STEPS,
     )
 }
 DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
@@ -53,6 +55,7 @@ EXTRA_COMPOUND_FAULTS = tuple(
         *sick_leader_scenarios.MOVES,
         leader_election_scenarios.LATE_DATA,
         restart_scenarios.STALLED_CATCH_UP,
+        STEPS,
     )
 )
 BASIC_COMPOUND_FAULTS = tuple(name for name in DEFAULT_COMPOUND_FAULTS if name not in EXTRA_COMPOUND_FAULTS)
@@ -103,6 +106,14 @@ def list_compound_faults_needing_leader(names: Collection[str]) -> list[str]:
 
 def makes_leader_sick(fault: Fault) -> bool:
     return fault.family == COMPOUND.name and any(move.name == fault.kind for move in sick_leader_scenarios.MOVES)
+
+
+def takes_steps(fault: Fault) -> bool:
+    return fault.family == COMPOUND.name and fault.kind == STEPS.name
+
+
+def makes_demands(fault: Fault) -> bool:
+    return fault.family == COMPOUND.name and fault.kind in COMPOUND_FAULTS and COMPOUND_FAULTS[fault.kind].makes_demands
 
 
 def _sample_compound_variant(kind: str, rng: Random, _number: int) -> SampledFault:

@@ -24,7 +24,9 @@ class CompoundFault:
     # These are the simple faults, such as "kill", that this fault combines. If the user excludes any of them, this
     # fault is left out too.
     fault_types: frozenset[str]
+    optional_types: frozenset[str] = frozenset()  # It uses those of these that the run allows.
     needs_leader: bool = True
+    makes_demands: bool = False  # see `demands.py`; the loop then bounds its waits
     # The fault works without stopped clocks too, so it gets them only if the run allows `clock` faults.
     wants_stopped_clocks: bool = False
     # If `opt_in` is set, the fault runs only when the user names it, because even correct stores may fail under it.

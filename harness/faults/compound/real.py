@@ -12,7 +12,7 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNC
 from splitbrain.harness.faults.compound.background_operator import BackgroundOperator
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
-from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE, WAITS_PER_SICKNESS
+from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
@@ -70,6 +70,14 @@ class RealControls:
         self.has_voters = self.operator.has_voters
         self.has_killed_nodes = False
         self._prepared_for_power_cut: set[str] = set()
+
+    @property
+    def can_change_members(self) -> bool:
+        admin = self.ctx.admin
+        has_methods = admin.can("cluster_members", "change_members") and (
+            admin.can("join") or not admin.removal_is_final
+        )
+        return has_methods and not would_wipe_second_node(self.ctx, ())
 
     def is_serving(self, node: str) -> bool:
         return self.ctx.nodes[node].is_serving
@@ -332,9 +340,8 @@ def _run_script_in_real_time(compound: CompoundFault, script: Script, lifecycle:
 
     It stops early if the fault aborts, if it takes too long, or if the clients have finished.
     """
-    extra_seconds = WAITS_PER_SICKNESS * script.outage_seconds if compound.sickness else 0
     with closing(compound.run(script)) as coroutine, suppress(ScriptAbortedError):
-        while script.elapsed_seconds < MAX_SCRIPT_SECONDS * lifecycle.time_scale + extra_seconds:
+        while compound.makes_demands or script.elapsed_seconds < MAX_SCRIPT_SECONDS * lifecycle.time_scale:
             try:
                 sleep_seconds = coroutine.send(None)
             except StopIteration:

@@ -130,7 +130,7 @@ class Script:
 
     @property
     def outage_seconds(self) -> float:
-        """Returns how long the script waits for an update while the leader is sick."""
+        """Returns how long the script waits for an update, if no run loop does."""
         return self.parameters.outage_seconds or OUTAGE_SECONDS * self.controls.time_scale
 
     def record_line(self, line: str) -> None:
@@ -329,6 +329,12 @@ class Script:
         active = self.track_injection(step, injection, f"isolated {names}", f"reconnected {names}")
         active.isolated_nodes = nodes
         return active
+
+    def cut_off(self, node: str) -> ActiveInjection:
+        """Like `isolate`, but the messages are lost."""
+        edges = list_links_to_or_from_nodes([node], self.nodes)
+        step = self.controls.steps.begin(Effect.CUT_OFF, [node], f"{node} was cut off", links=edges)
+        return self.track_injection(step, self.controls.block_links(edges), f"cut off {node}", f"reconnected {node}")
 
     def block_outgoing(self, node: str) -> ActiveInjection:
         return self._block_links(self.edges_from(node), f"the links from {node}", "were cut")

@@ -3,7 +3,7 @@
 A *sick* leader still looks alive to the other nodes, but cannot do its work. If no update succeeds for the whole
 recovery timeout, that is an *outage*. The leader is then cut off entirely, as a *control*: if updates now succeed, the
 outage was not due to a lagging member, or to clients that stick to the sick node.
-`harness/analysis/review/sick_leaders.py` judges the result.
+`harness/analysis/review/majority_outages.py` judges the result.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ import msgspec
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.blocked_syncs import ANY_SYNC, SyncBlocker
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.demands import demand_service
 from splitbrain.harness.faults.compound.leader_election_scenarios import isolate_each_new_leader
 from splitbrain.harness.faults.compound.real import UPDATE_POLL_SECONDS, get_real_node_controller, wait_for_new_update
-from splitbrain.harness.faults.compound.records import CONTROL_EVIDENCE, SICKNESS_EVIDENCE, Sickness
+from splitbrain.harness.faults.compound.records import CONTROL_EVIDENCE, SICKNESS_EVIDENCE, Demand, Sickness
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
     UPDATE_TIMEOUT_SECONDS,
     Script,
@@ -80,16 +81,19 @@ async def _wait_for_healthy_leader(script: Script) -> str:
 async def _measure_sickness(script: Script, leader: str) -> Sickness:
     """Updates that are sent within the first failover time do not end the wait: buffers may still absorb them."""
     ctx, now_seconds = get_real_node_controller(script).ctx, script.controls.now_seconds
-    settled_at = now_seconds() + script.failover_seconds
-    longest_pause_seconds = 0.0
-    while (sent_at := ctx.newest_update_sent_at()) <= settled_at:
-        paused_at = now_seconds()
-        while ctx.newest_update_sent_at() == sent_at:
-            if now_seconds() - paused_at >= script.outage_seconds:
-                return Sickness(leader, round(now_seconds() - paused_at, 3), is_outage=True)
-            await script.sleep(UPDATE_POLL_SECONDS)
-        longest_pause_seconds = max(longest_pause_seconds, now_seconds() - paused_at)
-    return Sickness(leader, round(longest_pause_seconds, 3), is_outage=False)
+    paused_at, sent_at, longest_seconds = now_seconds(), ctx.newest_update_sent_at(), 0.0
+    settled_at = paused_at + script.failover_seconds
+    while now_seconds() < settled_at:
+        await script.sleep(UPDATE_POLL_SECONDS)
+        if ctx.newest_update_sent_at() != sent_at:
+            longest_seconds = max(longest_seconds, now_seconds() - paused_at)
+            paused_at, sent_at = now_seconds(), ctx.newest_update_sent_at()
+    is_served = await _demand_update(script, leader)
+    return Sickness(leader, round(max(longest_seconds, now_seconds() - paused_at), 3), is_outage=not is_served)
+
+
+async def _demand_update(script: Script, leader: str) -> bool:
+    return await demand_service(script, Demand(tuple(script.other_nodes(leader)), updates=1))
 
 
 async def _outlast_sickness(script: Script, leader: str) -> None:
@@ -103,7 +107,7 @@ async def _outlast_sickness(script: Script, leader: str) -> None:
         return
     script.record_line(f"no update succeeded for {sickness.pause_seconds:.1f} s")
     script.isolate(leader)
-    is_served = await wait_for_new_update(script, script.outage_seconds)
+    is_served = await _demand_update(script, leader)
     lifecycle.report_phase(FaultPhase.STEP, **{CONTROL_EVIDENCE: is_served})
     script.record_line(f"{'updates' if is_served else 'no update'} succeeded without {leader}")
 
@@ -115,6 +119,7 @@ HUNG_DISK = CompoundFault(
     fault_types=frozenset({"partition", "stall"}),
     sickness="the disk of the leader {} hung",
     promise="survives_hung_disk",
+    makes_demands=True,
     simulated_run=isolate_each_new_leader,
 )
 DEAF_LEADER = CompoundFault(
@@ -124,6 +129,7 @@ DEAF_LEADER = CompoundFault(
     fault_types=frozenset({"partition"}),
     sickness="the leader {} could send but not receive",
     promise="survives_deaf_leader",
+    makes_demands=True,
     simulated_run=isolate_each_new_leader,
 )
 MOVES = (HUNG_DISK, DEAF_LEADER)

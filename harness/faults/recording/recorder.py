@@ -33,6 +33,7 @@ class StepStart(msgspec.Struct, frozen=True, omit_defaults=True):
     links: tuple[Edge, ...] = ()
     crash_point: str | None = None
     is_graceful: bool = False
+    fault_type: str = ""
     age_ns: int = 0  # how long before this record the step began
     action: str = ""
     holds: tuple[RecordedHold, ...] = ()  # Their times count from the start of the step.
@@ -65,6 +66,7 @@ class StepRecorder:
         since_ns: int | None = None,
         crash_point: str | None = None,
         is_graceful: bool = False,
+        fault_type: str = "",
     ) -> StepStart:
         """Records a step, unless it has no nodes. Call this before acting, or else pass an earlier `now_ns()`.
 
@@ -78,6 +80,7 @@ class StepRecorder:
             tuple(links),
             crash_point,
             is_graceful,
+            fault_type,
             age_ns=0 if since_ns is None else self.now_ns() - since_ns,
             action=START_ACTIONS.get(effect, ""),
         )

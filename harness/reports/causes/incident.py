@@ -11,7 +11,7 @@ from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
-from splitbrain.harness.analysis.sick_leaders import OUTAGE_RULE
+from splitbrain.harness.analysis.majority_outages import OUTAGE_RULE
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.faults.crashes.records import FIRST_START_RULE

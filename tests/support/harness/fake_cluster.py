@@ -79,6 +79,11 @@ class FakeCluster:
     def end_load(self) -> None:
         """Does nothing, because no fake fault waits for the load."""
 
+    continue_load = end_load
+
+    def reply_to_demand(self, _fault, _is_met) -> None:
+        """Does nothing, because no fake fault makes demands."""
+
     def stop_restarting(self, node: str) -> None:
         self.node_exit_at_ns = None
 

@@ -86,6 +86,7 @@ class Node(Raft):
     has_failed_over = has_caught_up = is_installing = False
     applied_at = elected_at = onset_at = started_at = 0.0
     chosen_key = None
+    given_up = {}  # noqa: RUF012 - by peer, the length of the log at the last failure to reach it
 
     @property
     def has_served(self):
@@ -96,6 +97,19 @@ class Node(Raft):
             return False
         return not shows("no-new-leader", when=self.has_served)
 
+    def _count_vote(self, peer, is_granted):
+        if shows("needs-all-votes", when=self.has_served and len(self._votes) + 1 < len(PEERS)):
+            self._votes[peer] = is_granted
+        else:
+            super()._count_vote(peer, is_granted)
+
+    def _make_request(self, peer):
+        request = super()._make_request(peer)
+        if shows("never-resends", when=self.is_leader and self.given_up.get(peer) == len(self.log)):
+            time.sleep(HEARTBEAT_SECONDS / 10)
+            request["entries"] = []
+        return request
+
     def must_replace(self, index, entries):
         # A smaller batch has reached the end of the leader's log, so only a later request can have brought more.
         is_late = 0 < len(entries) < min(MAX_BATCH, len(self.log) - index) and self.log[-1][0] == self.term
@@ -103,6 +117,12 @@ class Node(Raft):
 
     def receive(self, message):
         if self.is_installing:
+            self._reset_timer()
+            time.sleep(HEARTBEAT_SECONDS)
+            return {"term": self.term, "ok": False, "commit": self.commit_index}
+        is_in_old_term = is_restart and message["term"] == self.loaded_term and "entries" in message
+        if shows("ignores-old-leader", when=is_in_old_term):
+            self._follow(message["from"])
             self._reset_timer()
             time.sleep(HEARTBEAT_SECONDS)
             return {"term": self.term, "ok": False, "commit": self.commit_index}
@@ -177,7 +197,11 @@ def post(peer, path, body, timeout_seconds):
 def send(peer, message):
     """Without a timeout, only an error makes a node reconnect."""
     is_patient = BEHAVIOUR == "late-append-truncates" or shows("reconnects-after-errors")
-    return post(peer, "/raft", message, None if is_patient else 1)[1]
+    try:
+        return post(peer, "/raft", message, None if is_patient else 1)[1]
+    except OSError:
+        node.given_up[peer] = len(node.log)
+        raise
 
 
 def route(steps):
@@ -253,6 +277,8 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self, request):
         if self.path == "/raft":
             return 200, node.receive(request)
+        if self.path == "/state":
+            return 200, dict(values)
         if self.path == "/leads":
             term = node.term
             return 200, node.is_leader and node.term == term and term
@@ -360,6 +386,7 @@ if __name__ == "__main__":
     if shows("hang-after-port", when=is_restart):
         hang()
     node.started_at, clock_offset = time.monotonic(), measure_clock_offset()
+    node.loaded_term = node.term
     node.start()
     threading.Thread(target=server.serve_forever, daemon=True).start()
     awaits_onset = IS_FIRST_NODE and not is_restart

@@ -1,0 +1,234 @@
+"""Keeps the faults as they are until the store has met a *demand*: it serves updates, or its nodes pass a check.
+
+In a *check*, each node must serve reads if all nodes have done so before. With `local_state`, the usual load then
+pauses until the nodes hold the same data. Scripts make demands (`harness/faults/compound/demands.py`). A search also
+makes one after some of its episodes, since the next restart might cure a node that is stuck. That is a *look*.
+
+A healthy store meets a demand within a failover. Otherwise the wait depends on what is at stake (`analysis/waits.py`):
+
+| an outage would be | the loop waits for | and then |
+|---|---|---|
+| a caveat | a few failovers; under a sick leader, the recovery timeout | goes on |
+| unexplained, or for the final checks to judge | the recovery timeout | ends the load |
+| a violation | the recovery timeout, and the overtime if that is only the default | ends the load |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from random import Random
+
+import msgspec
+
+from splitbrain.harness.adapters.api import READ_AFTER_WRITE
+from splitbrain.harness.analysis.live_rules import SlumpDetector, Stake, find_stake
+from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
+from splitbrain.harness.config.load_variation import can_pause_load
+from splitbrain.harness.diagnosis.anomalies import LAG
+from splitbrain.harness.driver.catch_up import CatchUp
+from splitbrain.harness.driver.demanded_load import DemandedLoad
+from splitbrain.harness.driver.known_waits import LAG_SYMPTOM, describe_symptom, is_known_wait, record_vain_wait
+from splitbrain.harness.driver.replica_comparison import ReplicaComparison
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.compound.catalog import makes_demands, makes_leader_sick, takes_steps
+from splitbrain.harness.faults.compound.records import DEMAND_EVIDENCE, CompoundParameters, Demand
+from splitbrain.harness.faults.storage.power import POWER
+from splitbrain.harness.record.answers import list_proving_updates
+from splitbrain.harness.record.calm_periods import has_lost_majority
+from splitbrain.harness.record.file_damage import find_corrupted_nodes
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.record.sick_periods import compute_client_margin_ns
+from splitbrain.harness.search.step_limits import list_step_types
+from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
+from splitbrain.workloads.catalog import WORKLOADS
+
+POLL_NS = 10 * MILLISECOND
+OFFER_NS = 150 * MILLISECOND  # for the updates to reach the node's log
+PATIENCE_NS = 4 * SECOND  # times `time_scale`; until then, nothing is asked about the stake
+REVIEW_INTERVAL_NS = SECOND
+LOOK_PROBABILITY = 0.4
+MAX_LOOK_SHARE = 0.1  # of the run so far
+KEPT_DIFFERING = "the replicas kept differing"
+
+
+def prepare_script(log: RunLog, fault: Fault) -> Fault:
+    """Adds what the adapter allows. That stays out of the schedule, so that a replay follows the current adapter."""
+    if not makes_demands(fault):
+        return fault
+    expected, parameters = log.expected, {**fault.parameters, "has_loop": True}
+    is_durable = expected.is_durable and log.role_of_fault(fault).durable
+    excluded = [] if expected.survives_power_cuts else [POWER.name]
+    parameters.setdefault("step_types", list_step_types(log.plan, excluded, is_durable=is_durable))
+    if expected.survives_minority_loss is False:  # It may need an operator once it has lost its quorum.
+        parameters["spares_majority"] = True
+    return msgspec.structs.replace(fault, parameters=parameters)
+
+
+@dataclass
+class _Wait:
+    demand: Demand
+    fault_id: str  # "" for a look
+    start_ns: int
+    review_ns: int
+    catch_up: CatchUp | None = None
+    has_probed: bool = False
+    is_announced: bool = False
+
+
+class Demands:
+    """The callbacks are those of `LoopState`."""
+
+    def __init__(self, log: RunLog, load: DemandedLoad, slumps: SlumpDetector) -> None:
+        self.load = load
+        self.reply: Callable[[str, bool], None] = lambda _fault_id, _is_met: None
+        self.print_message: Callable[[str], None] = lambda _message: None
+        self.compare_replicas: Callable[[Sequence[str]], ReplicaComparison] | None = None
+        self.now_ns: Callable[[], int] = lambda: 0
+        self._log, self._slumps = log, slumps
+        self._wait: _Wait | None = None
+        self._is_fault_quiet = False
+        self._waited_ns = self._looked_ns = 0
+        self._looked_after = ""
+        self._rng = Random(f"{log.plan.seed}/nemesis/looks")  # noqa: S311 - not used for security
+        self._has_updates = any(list_proving_updates(WORKLOADS[name]) for name in log.plan.workloads)
+
+    @property
+    def is_looking(self) -> bool:
+        return self._wait is not None and not self._wait.fault_id
+
+    def measure_waited_ns(self, now_ns: int) -> int:
+        return self._waited_ns + (now_ns - self._wait.start_ns if self._wait else 0)
+
+    def next_due_ns(self, now_ns: int) -> int:
+        return now_ns + POLL_NS if self._wait or self.load.is_quiet else NEVER_NS
+
+    def record_fault_progress(self, progress: FaultProgress) -> None:
+        if self._log.times.load_end_ns is not None:
+            return
+        if record := progress.evidence.get(DEMAND_EVIDENCE):
+            self._begin(msgspec.convert(record, Demand), progress.fault, self.now_ns())
+        elif progress.phase == FaultPhase.INSTALLED and takes_steps(fault := self._log.fault_by_id(progress.fault)):
+            is_quiet = CompoundParameters.from_fault(fault).is_quiet and can_pause_load(self._log.plan)
+            self._is_fault_quiet = self.load.is_quiet = is_quiet and not self._log.expected.replays_operations
+        elif progress.phase in {FaultPhase.HEALED, *FINAL_PHASES} and takes_steps(
+            self._log.fault_by_id(progress.fault)
+        ):
+            self._is_fault_quiet = self.load.is_quiet = False
+
+    def begin_look(self, fault_id: str, now_ns: int) -> bool:
+        """May do so once after each fault, and returns whether it has. Call this only while no fault is in force."""
+        if fault_id == self._looked_after:
+            return False
+        self._looked_after = fault_id
+        has_time = self._looked_ns <= MAX_LOOK_SHARE * now_ns and now_ns < self._log.times.faults_end_ns
+        if self._rng.random() < LOOK_PROBABILITY and has_time and not takes_steps(self._log.fault_by_id(fault_id)):
+            self._begin(Demand(self._log.plan.node_ids, updates=1, checks_nodes=True), "", now_ns)
+        return self.is_looking
+
+    def _begin(self, demand: Demand, fault_id: str, now_ns: int) -> None:
+        """The nodes of other roles than the script's must serve too."""
+        log, topology = self._log, self._log.plan.topology
+        others = [node for role in topology.roles if set(role.nodes).isdisjoint(demand.nodes) for node in role.nodes]
+        broken = {*find_corrupted_nodes(log), *log.nodes.abandoned}
+        nodes = tuple(node for node in (*demand.nodes, *(() if demand.is_offer else others)) if node not in broken)
+        demand = msgspec.structs.replace(demand, nodes=nodes)
+        patience_ns = min(round(PATIENCE_NS * log.time_scale), log.max_outage_ns)
+        self._wait = _Wait(demand, fault_id, now_ns, now_ns + patience_ns)
+        if not demand.is_offer and has_lost_majority(log, set(topology.node_ids).difference(nodes)):
+            self._end(now_ns, is_met=False)
+            return
+        self.load.demand_updates(nodes, demand.updates * self._has_updates, now_ns, is_offer=demand.is_offer)
+        if demand.checks_nodes:
+            self.load.demand_reads(nodes, list(filter(self._slumps.has_served_reads, nodes)), now_ns)
+
+    def advance(self, now_ns: int) -> None:
+        if (wait := self._wait) is None:
+            return
+        if wait.demand.is_offer:
+            if now_ns >= wait.start_ns + OFFER_NS:
+                self._end(now_ns, is_met=True)
+        elif wait.catch_up and wait.catch_up.is_done:
+            self._end_catch_up(wait, wait.catch_up, now_ns)
+        elif not (wait.catch_up or self.load.missing_updates or self.load.unread_nodes):
+            self._begin_catch_up(wait, now_ns)
+        elif now_ns >= wait.review_ns:
+            wait.review_ns = now_ns + REVIEW_INTERVAL_NS
+            self._review(wait, now_ns)
+
+    def _begin_catch_up(self, wait: _Wait, now_ns: int) -> None:
+        plan, compare = self._log.plan, self.compare_replicas
+        can_compare = can_pause_load(plan) and plan.promises != READ_AFTER_WRITE
+        if not (wait.demand.checks_nodes and compare and can_compare) or self._log.expected.replays_operations:
+            self._end(now_ns, is_met=True)
+            return
+        groups = [[node for node in role.nodes if node in wait.demand.nodes] for role in plan.topology.roles]
+        self.load.is_quiet = True
+        wait.catch_up = CatchUp([compare(nodes) for nodes in groups if len(nodes) > 1], self.now_ns)
+
+    def _end_catch_up(self, wait: _Wait, catch_up: CatchUp, now_ns: int) -> None:
+        """A replica may depend on a node that is out, unless the adapter promises otherwise."""
+        log, finding = self._log, catch_up.finding
+        if finding and find_stake(log, self._slumps)[0] in {Stake.PROMISE, Stake.RECOVERY}:
+            log.findings.append(finding)
+            if finding.part == LAG:
+                record_vain_wait(log, LAG_SYMPTOM, now_ns - wait.start_ns)
+            log.ending.missed_demand = KEPT_DIFFERING
+        self._end(now_ns, is_met=finding is None)
+
+    def _review(self, wait: _Wait, now_ns: int) -> None:
+        """Decides whether to go on waiting."""
+        log, (stake, since_ns) = self._log, find_stake(self._log, self._slumps)
+        if wait.catch_up:
+            if stake not in {Stake.PROMISE, Stake.RECOVERY}:
+                self._end(now_ns, is_met=False)
+            self._announce(wait, "the replicas to catch up")
+            return
+        if self.load.unread_nodes and not wait.has_probed:
+            # A new leader may refuse reads until its first update. And the outage may be one of updates too.
+            wait.has_probed = True
+            self.load.demand_updates(wait.demand.nodes, self._has_updates, now_ns)
+            wait.start_ns, self._waited_ns = now_ns, self.measure_waited_ns(now_ns)
+            return
+        is_sick = bool(wait.fault_id) and makes_leader_sick(log.fault_by_id(wait.fault_id))
+        if stake is Stake.CAVEAT and not is_sick:
+            self._end(now_ns, is_met=False)
+            return
+        awaited = (
+            "an update" if self.load.missing_updates else f"a read at {join_with_and(sorted(self.load.unread_nodes))}"
+        )
+        self._announce(wait, awaited)
+        waited_ns = now_ns - max(wait.start_ns, min(since_ns, wait.start_ns + log.max_outage_ns))
+        if waited_ns < log.max_outage_ns + compute_client_margin_ns(log):
+            return
+        if stake is Stake.PROMISE and not log.recovery.declared_timeout_seconds:
+            symptom = describe_symptom(log, "an outage", now_ns - waited_ns)
+            if waited_ns < log.longest_wait_ns and not is_known_wait(log, symptom):
+                return
+            record_vain_wait(log, symptom, waited_ns)
+        if not is_sick:
+            log.ending.missed_demand = f"it had waited {waited_ns / SECOND:.0f} s for {awaited}"
+        self._end(now_ns, is_met=False)
+
+    def _announce(self, wait: _Wait, awaited: str) -> None:
+        if not wait.is_announced and self._wait:
+            wait.is_announced = True
+            out: Collection[str] = sorted(set(self._log.plan.node_ids).difference(wait.demand.nodes))
+            self.print_message(f"waiting for {awaited}{f' without {join_with_and(list(out))}' if out else ''}")
+
+    def _end(self, now_ns: int, *, is_met: bool) -> None:
+        assert self._wait
+        wait, self._waited_ns = self._wait, self.measure_waited_ns(now_ns)
+        self.cancel()
+        if wait.fault_id:
+            self.reply(wait.fault_id, is_met)
+        else:
+            self._looked_ns += now_ns - wait.start_ns
+
+    def cancel(self) -> None:
+        if self._wait and self._wait.catch_up:
+            self._wait.catch_up.stop()
+        self._wait = None
+        self.load.missing_updates, self.load.unread_nodes = 0, set()
+        self.load.is_quiet = self._is_fault_quiet
