@@ -20,6 +20,7 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields, restrict_scenario_to_nodes
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.compound.catalog import makes_demands, takes_steps
 from splitbrain.harness.faults.scheduling.rounds import FORMER_LEADER_PARAMETER, LeaderExchange, split_round_from_id
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -119,7 +120,9 @@ def omit_requests(scenario: Scenario, kinds: Collection[str]) -> Iterator[Scenar
 
 
 def shorten_run(scenario: Scenario) -> Iterator[Scenario]:
-    """Keeps one round, or half of the time."""
+    """Keeps one round, or half of the time. Steps keep their few rounds, since elections may go either way."""
+    if any(map(takes_steps, scenario.faults)):
+        return
     for seconds in (MIN_RUN_SECONDS, max(MIN_RUN_SECONDS, scenario.plan.seconds / 2)):
         shorter = build_repeating_scenario(scenario, [scenario.faults], seconds)
         if shorter.plan.seconds < scenario.plan.seconds:
@@ -136,8 +139,10 @@ def remove_nodes_and_clients(scenario: Scenario) -> Iterator[Scenario]:
     counts = [max(SMALL_CLIENT_COUNT, plan.nodes), plan.concurrency // 2]
     if plan.concurrency <= SMALL_CLIENT_COUNT:
         counts.append(plan.concurrency - 1)
+    # A demand reaches a node through that node's own client.
+    fewest = plan.nodes if any(map(makes_demands, scenario.faults)) else 1
     for count in counts:
-        if 0 < count < plan.concurrency:
+        if fewest <= count < plan.concurrency:
             yield replace_scenario_fields(scenario, concurrency=count)
 
 
