@@ -43,6 +43,7 @@ def translate_definite_errors() -> Iterator[None]:
 class MongoDB(System):
     port = 27017
     time_scale = 4.0
+    survives_minority_loss = True
     workloads = ("register", "append")  # transactions: --workload txn-list-append --consistency "snapshot isolation"
     settings: Mapping[str, Any] = {
         "reads": ("linearizable", "majority", "local"),  # MongoDB's default is local

@@ -32,13 +32,9 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.statements import format_statements_for_terminal
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
+from splitbrain.harness.reports.text.outcome import describe_longest_pause
 from splitbrain.harness.runner.classification import decide_unmarked_outcome
-from splitbrain.harness.runner.run_result import (
-    RunResult,
-    count_faults_in_conclusive_runs,
-    describe_longest_pause,
-    summarize_caveats,
-)
+from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count

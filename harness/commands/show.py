@@ -38,7 +38,7 @@ from splitbrain.harness.reports.counterexample import (
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
-from splitbrain.harness.reports.text.outcome import explain_outcome, get_recorded_run_outcome
+from splitbrain.harness.reports.text.outcome import describe_longest_pause, explain_outcome, get_recorded_run_outcome
 from splitbrain.harness.reports.text.rules import find_violated_rule
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
@@ -77,6 +77,7 @@ def print_saved_run_summary(
                 "outcome": outcome,
                 "reasons": files.metadata.get("reasons") or [],
                 "caveats": files.metadata.get("caveats", []),
+                "longest_pause_seconds": files.metadata.get("longest_pause_seconds"),
                 "excused_crashes": files.excused_crashes,
                 "lowered": files.lowered,
                 "skipped_checks": files.skipped_checks,
@@ -105,6 +106,7 @@ def print_saved_run_summary(
     print_lines_with_label("caveats", *files.metadata.get("caveats", []))
     print_lines_with_label("sick leader", *_describe_pauses_under_sick_leaders(files))
     if outcome == Outcome.PASS:
+        print_lines_with_label("pause", *describe_longest_pause([files.metadata.get("longest_pause_seconds")]))
         print_lines_with_label("never hit", *describe_roles_missed_by_faults(files.metadata.get("faults_by_role", {})))
     if coverage := files.coverage:
         print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))

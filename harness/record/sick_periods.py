@@ -7,6 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.faults.compound.catalog import takes_steps
 from splitbrain.harness.faults.compound.records import CONTROL_EVIDENCE, SICKNESS_EVIDENCE, Sickness
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -39,11 +40,11 @@ def list_outages(log: RunLog) -> list[SickPeriod]:
 
 
 def measure_unloaded_ns(log: RunLog, until_ns: int) -> int:
-    """Returns for how long sick leaders and their controls, or quiet steps, have kept updates from succeeding."""
+    """Returns the time of sick leaders and their controls, and that of steps, which may be all failovers or quiet."""
     total_ns = 0
-    for fault in log.schedule:
+    for fault in filter(takes_steps, log.schedule):
         times_ns = [min(step.at, until_ns) for step in log.faults.steps if step.fault == fault.id]
-        total_ns += times_ns[-1] - times_ns[0] if times_ns and fault.parameters.get("is_quiet") else 0
+        total_ns += times_ns[-1] - times_ns[0] if times_ns else 0
     for period in list_sick_periods(log):
         end_ns = max(step.at for step in log.faults.steps if step.fault == period.fault.id)
         total_ns += max(0, min(end_ns, until_ns) - period.start_ns)

@@ -47,6 +47,7 @@ from splitbrain.harness.reports.templates import (
 )
 from splitbrain.harness.reports.text.outcome import (
     OUTCOME_LABELS,
+    describe_longest_pause,
     explain_outcome,
     format_secondary_findings,
     get_recorded_run_outcome,
@@ -198,6 +199,7 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
         "excused_summary": summarize_excused_crashes(run.excused_crashes),
         "excused_crashes": describe_excused_crashes(run.excused_crashes),
         "caveats": run.metadata.get("caveats", []),
+        "longest_pause": describe_longest_pause([run.metadata.get("longest_pause_seconds")]),
         "client_errors": select_client_errors_to_show(run.client_errors, outcome),
         "is_unexplained": any(finding.is_unexplained for finding in run.findings),
         "explanation": [],

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -180,13 +180,6 @@ def count_faults_in_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRol
     Only runs that passed or found a violation count, because the other runs have proved nothing.
     """
     return sum_faults_by_role([result.faults_by_role for result in _select_conclusive(results)])
-
-
-def describe_longest_pause(pauses_seconds: Iterable[float | None]) -> list[str]:
-    """Returns at most one line."""
-    if not (measured := [seconds for seconds in pauses_seconds if seconds is not None]):
-        return []
-    return [f"the longest time without updates while a majority was up was {max(measured):.1f} s"]
 
 
 def summarize_caveats(results: Sequence[RunResult]) -> list[str]:

@@ -84,4 +84,4 @@ def find_invalid_compound_parameters(fault: Fault) -> Iterator[InvalidParameter]
         try:
             parse_step(str(text), fault.parameters.get("order", ()))
         except ValueError:
-            yield InvalidParameter("steps", text, 'a step such as "cut n3" or "write 1"; see docs/compound-faults.md')
+            yield InvalidParameter("steps", text, 'a step such as "cut n3" or "write 1"; see docs/availability.md')

@@ -1,20 +1,6 @@
 """Defines the *simple steps* of the move `steps`, and their text in its parameter `steps`.
 
-| text | what happens |
-|---|---|
-| `cut n3`, `hold n3` | n3 is cut off from its peers; with `hold`, their messages arrive once it is back |
-| `pause n3`, `kill n3`, `power n3` | it is paused, is killed, or loses power |
-| `back n1 n3` | whatever has taken these nodes *out* is undone |
-| `write 2` | two updates must succeed |
-| `offer n1 2` | n1 gets two updates that need not succeed |
-| `check` | the nodes that are not out must serve reads as before, and catch up |
-| `wait` | nothing happens for as long as a failover takes |
-| `snapshot n1 n2`, `maintain n1 compact` | the nodes are asked for a snapshot, or run a maintenance action |
-| `transfer n2` | the leader is asked to hand over to n2 |
-| `remove n3`, `add n3` | n3 leaves the members, or joins them again |
-
-A verb may be followed by `leader` or `follower`, as in `kill leader n1`. If another node leads in a replay, the two
-exchange their names from that step on.
+docs/availability.md lists the steps. A node that a step has cut off, paused, killed or removed is *out*.
 """
 
 from __future__ import annotations

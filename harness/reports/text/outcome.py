@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check, Outcome
@@ -112,3 +112,10 @@ def _end_with_period(sentence: str, *, unless_ends_with: str) -> str:
     if sentence.endswith(tuple(unless_ends_with)):
         return sentence
     return f"{sentence}."
+
+
+def describe_longest_pause(pauses_seconds: Iterable[float | None]) -> list[str]:
+    """Returns at most one line."""
+    if not (measured := [seconds for seconds in pauses_seconds if seconds is not None]):
+        return []
+    return [f"the longest time without updates while a majority was up was {max(measured):.1f} s"]
