@@ -17,6 +17,7 @@ from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind, get_named_kind
+from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
 from splitbrain.harness.holds.places import is_other_language
@@ -120,7 +121,7 @@ def _describe_unfinished_moves(log: RunLog) -> Iterator[str]:
         return  # The coverage does not count them as tried.
     ends = [step for step in log.faults.steps if "completed" in step.evidence]
     finished = {log.fault_by_id(step.fault).kind for step in ends if step.evidence["completed"]}
-    for move in sorted({log.fault_by_id(step.fault).kind for step in ends} - finished):
+    for move in sorted({log.fault_by_id(step.fault).kind for step in ends} - finished - {STEPS_MOVE}):
         yield f"not tested: the state that compound:{move} aims at, which it never reached"
 
 

@@ -78,6 +78,19 @@ def name_absence(log: RunLog, period: MajorityPeriod) -> str:
     return ", ".join(names)
 
 
+def find_lost_data(log: RunLog, period: MajorityPeriod) -> str | None:
+    """A node counts only if it is back with its data."""
+    expected, topology = log.expected, log.plan.topology
+    if expected.is_durable and expected.survives_power_cuts and all(role.durable for role in topology.roles):
+        return None
+    for step in list_logged_steps(log):
+        for node in sorted(period.majority.intersection(step.nodes)) if step.start_ns < period.start_ns else ():
+            is_volatile = step.takes_nodes_down and not (expected.is_durable and topology.role_of(node).durable)
+            if is_volatile or (step.effect is Effect.POWER_CUT and not expected.survives_power_cuts):
+                return f"{node} may have come back without its data"
+    return None
+
+
 def _list_lasting_effects(log: RunLog) -> Iterator[FaultStep]:
     """Yields the removals of members, until they are confirmed to be back, and the damage to files, for good."""
     for fault in log.schedule:

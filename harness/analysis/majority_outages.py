@@ -100,10 +100,12 @@ class MajorityService:
         return [reply for reply in completed if reply.invoked_ns >= period.start_ns]
 
     def _list_served_keys(self, period: MajorityPeriod) -> list[str]:
-        """A fault acts a little after its recorded start, and buffers may absorb the first updates."""
-        updates = [reply for reply in self._select(period) if reply.kind.proves_updates]
-        late = [reply for reply in updates if reply.invoked_ns > period.start_ns + RECORDING_DELAY_NS]
-        served = [reply for reply in late if reply.is_ok and reply.node in period.majority]
+        """A fault acts a little after its recorded start, and ends a little before its recorded end."""
+        inner = period._replace(
+            start_ns=period.start_ns + RECORDING_DELAY_NS, end_ns=period.end_ns - RECORDING_DELAY_NS
+        )
+        updates = [reply for reply in self._select(inner) if reply.kind.proves_updates]
+        served = [reply for reply in updates if reply.is_ok and reply.node in period.majority]
         if not served or (not (pause := self.find_longest_pause(period)).has_ended and pause.failing_ns):
             return []
         return [key for reply in served for key in reply.keys]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
+from splitbrain.harness.analysis.majorities import find_lost_data
 from splitbrain.harness.analysis.majority_outages import MajorityService
-from splitbrain.harness.analysis.review.majority_outages import find_lost_data
 from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.run_log import RunLog

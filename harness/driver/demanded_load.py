@@ -15,7 +15,7 @@ from splitbrain.harness.record.answers import is_normal_rejection, list_proving_
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
-from splitbrain.workloads.load import Invocation, Load
+from splitbrain.workloads.load import LONG_TIMEOUT_FACTOR, Invocation, Load
 from splitbrain.workloads.mix import WorkloadMix
 
 MAX_OPEN_UPDATES = 6
@@ -40,6 +40,7 @@ class DemandedLoad:
         self._readers: Collection[str] = ()
         self._is_offer = False
         self._open: dict[int, bool] = {}  # whether each worker's request is a read
+        self._patient_worker: int | None = None
         self._since_ns = self._due_ns = self._failure_count = 0
 
     def demand_updates(self, nodes: Collection[str], count: int, now_ns: int, *, is_offer: bool = False) -> None:
@@ -57,12 +58,18 @@ class DemandedLoad:
     def _select_reachable(self, nodes: Collection[str]) -> list[str]:
         return [node for node in self._clients[: self._plan.concurrency] if node in nodes]
 
+    @property
+    def _keeps_failing(self) -> bool:
+        return self._failure_count > len(self._writers)
+
     def has_sent(self, worker: int) -> bool:
         return worker in self._open
 
     def record_completion(self, invoked: Op, completed: Op, completion: Completion, invoked_ns: int) -> None:
         """Takes all operations, since those of the usual load can meet a demand too."""
         is_own, workload = self._open.pop(completion.worker, None) is not None, WORKLOADS[invoked.workload]
+        if completion.worker == self._patient_worker:
+            self._patient_worker = None
         if invoked_ns < self._since_ns or not (self.missing_updates or self.unread_nodes):
             return
         self._failure_count += is_own and completed.type != "ok"
@@ -87,7 +94,7 @@ class DemandedLoad:
 
     def _next_update(self, now: int, free: Sequence[int]) -> Invocation | None:
         """Sends no more than are missing, until so many have failed that the exact number cannot matter."""
-        wanted = max(self.missing_updates, len(self._writers) if self._failure_count > len(self._writers) else 0)
+        wanted = max(self.missing_updates, len(self._writers) + 1 if self._keeps_failing else 0)
         open_count = 0 if self._is_offer else sum(not is_read for is_read in self._open.values())
         if not self.missing_updates or open_count >= min(wanted, MAX_OPEN_UPDATES):
             return None
@@ -118,10 +125,18 @@ class DemandedLoad:
             worker = workers[0] if op.process == ASKED_BY_ANYBODY else op.process % self._plan.concurrency
             is_wanted = self._mix.is_read(op) == is_read and (is_read or _is_plain_update(op))
             if is_wanted and worker in workers:
+                timeouts_ms = self._choose_timeouts_ms(worker, has_other_worker=len(workers) > 1)
                 self._open[worker] = is_read
-                return Invocation(op, worker, self._plan.operation_timeout_ms, self._plan.attempt_timeout_ms)
+                return Invocation(op, worker, *timeouts_ms)
             self._mix.observe_dropped(op)
         return None
+
+    def _choose_timeouts_ms(self, worker: int, *, has_other_worker: bool) -> tuple[int, int]:
+        """The store may only be slow, so one request at a time waits longer, as some of the usual load do."""
+        if self._keeps_failing and has_other_worker and self._patient_worker not in self._open:
+            self._patient_worker = worker
+            return (LONG_TIMEOUT_FACTOR * self._plan.operation_timeout_ms,) * 2
+        return self._plan.operation_timeout_ms, self._plan.attempt_timeout_ms
 
     def next_due_ns(self, free: Sequence[int]) -> int:
         """`Demands` wakes the loop while it has to."""

@@ -70,8 +70,9 @@ def prepare_script(log: RunLog, fault: Fault) -> Fault:
 class _Wait:
     demand: Demand
     fault_id: str  # "" for a look
-    start_ns: int
+    start_ns: int  # of the wait, or of its latest progress
     review_ns: int
+    missing_updates: int = 0
     catch_up: CatchUp | None = None
     has_probed: bool = False
     is_announced: bool = False
@@ -97,6 +98,10 @@ class Demands:
     @property
     def is_looking(self) -> bool:
         return self._wait is not None and not self._wait.fault_id
+
+    @property
+    def _patience_ns(self) -> int:
+        return min(round(PATIENCE_NS * self._log.time_scale), self._log.max_outage_ns)
 
     def measure_waited_ns(self, now_ns: int) -> int:
         return self._waited_ns + (now_ns - self._wait.start_ns if self._wait else 0)
@@ -134,8 +139,7 @@ class Demands:
         broken = {*find_corrupted_nodes(log), *log.nodes.abandoned}
         nodes = tuple(node for node in (*demand.nodes, *(() if demand.is_offer else others)) if node not in broken)
         demand = msgspec.structs.replace(demand, nodes=nodes)
-        patience_ns = min(round(PATIENCE_NS * log.time_scale), log.max_outage_ns)
-        self._wait = _Wait(demand, fault_id, now_ns, now_ns + patience_ns)
+        self._wait = _Wait(demand, fault_id, now_ns, now_ns + self._patience_ns, demand.updates)
         if not demand.is_offer and has_lost_majority(log, set(topology.node_ids).difference(nodes)):
             self._end(now_ns, is_met=False)
             return
@@ -153,9 +157,16 @@ class Demands:
             self._end_catch_up(wait, wait.catch_up, now_ns)
         elif not (wait.catch_up or self.load.missing_updates or self.load.unread_nodes):
             self._begin_catch_up(wait, now_ns)
+        elif 0 < self.load.missing_updates < wait.missing_updates:
+            self._restart(wait, now_ns)
+            wait.review_ns = now_ns + self._patience_ns
         elif now_ns >= wait.review_ns:
             wait.review_ns = now_ns + REVIEW_INTERVAL_NS
             self._review(wait, now_ns)
+
+    def _restart(self, wait: _Wait, now_ns: int) -> None:
+        wait.start_ns, self._waited_ns = now_ns, self.measure_waited_ns(now_ns)
+        wait.missing_updates = self.load.missing_updates
 
     def _begin_catch_up(self, wait: _Wait, now_ns: int) -> None:
         plan, compare = self._log.plan, self.compare_replicas
@@ -180,16 +191,13 @@ class Demands:
     def _review(self, wait: _Wait, now_ns: int) -> None:
         """Decides whether to go on waiting."""
         log, (stake, since_ns) = self._log, find_stake(self._log, self._slumps)
+        if not wait.has_probed and (self.load.unread_nodes or (wait.catch_up and self._may_have_new_leader())):
+            self._probe(wait, now_ns)
+            return
         if wait.catch_up:
             if stake not in {Stake.PROMISE, Stake.RECOVERY}:
                 self._end(now_ns, is_met=False)
             self._announce(wait, "the replicas to catch up")
-            return
-        if self.load.unread_nodes and not wait.has_probed:
-            # A new leader may refuse reads until its first update. And the outage may be one of updates too.
-            wait.has_probed = True
-            self.load.demand_updates(wait.demand.nodes, self._has_updates, now_ns)
-            wait.start_ns, self._waited_ns = now_ns, self.measure_waited_ns(now_ns)
             return
         is_sick = bool(wait.fault_id) and makes_leader_sick(log.fault_by_id(wait.fault_id))
         if stake is Stake.CAVEAT and not is_sick:
@@ -210,6 +218,19 @@ class Demands:
         if not is_sick:
             log.ending.missed_demand = f"it had waited {waited_ns / SECOND:.0f} s for {awaited}"
         self._end(now_ns, is_met=False)
+
+    def _may_have_new_leader(self) -> bool:
+        """Returns whether no update is known to have succeeded since the last election."""
+        updated_ns = max(self._log.recovery.last_update_ns.values(), default=0)
+        return not self._log.plan.has_leader or any(at_ns > updated_ns for at_ns, *_ in self._log.nodes.elections)
+
+    def _probe(self, wait: _Wait, now_ns: int) -> None:
+        """Until its first update, a new leader may refuse reads, and leave earlier entries uncommitted."""
+        if wait.catch_up:
+            wait.catch_up.stop()
+        wait.has_probed, wait.catch_up = True, None
+        self.load.demand_updates(wait.demand.nodes, self._has_updates, now_ns)
+        self._restart(wait, now_ns)
 
     def _announce(self, wait: _Wait, awaited: str) -> None:
         if not wait.is_announced and self._wait:

@@ -319,6 +319,7 @@ def begin_replica_comparison(
         loop.elapsed_ns(),
         timeout_ns,
         lag_timeout_ns=lag_timeout_ns,
+        is_lag_known=is_known_wait(loop.log, LAG_SYMPTOM),
         read_history=loop.recording.read_history,
         circumstance=circumstance,
     )
@@ -330,5 +331,4 @@ def _choose_replica_timeouts(loop: LoopState) -> tuple[int, int]:
     if loop.has_lasting_disagreement:  # The replicas have had their time to catch up.
         return min(timeout_ns, REPLICA_CONFIRMATION_NS), 0
     # Missing the default timeout is no violation.
-    is_enough = log.recovery.declared_timeout_seconds or is_known_wait(log, LAG_SYMPTOM)
-    return timeout_ns, timeout_ns if is_enough else log.longest_wait_ns
+    return timeout_ns, timeout_ns if log.recovery.declared_timeout_seconds else log.longest_wait_ns

@@ -67,10 +67,11 @@ class ReplicaComparison:
         recovery_ns: int,
         *,
         lag_timeout_ns: int = 0,
+        is_lag_known: bool = False,
         read_history: Callable[[], Sequence[Mapping[str, Any]]] = tuple,
         circumstance: str = "all faults had healed",
     ) -> None:
-        self._circumstance = circumstance
+        self._circumstance, self._is_lag_known = circumstance, is_lag_known
         self._nodes, self._read_replica, self._used_keys = nodes, read_replica, used_keys
         self._start_ns, self._recovery_ns = start_ns, recovery_ns
         self._lag_timeout_ns, self._read_history = lag_timeout_ns, read_history
@@ -113,7 +114,7 @@ class ReplicaComparison:
 
     def _judge_stable_difference(self, states: Mapping[str, Mapping[str, Any]], stable_ns: int) -> None:
         self._lag = self._lag or find_lag(states, self._read_history())
-        if self._lag and stable_ns < self._lag_timeout_ns:
+        if self._lag and stable_ns < self._lag_timeout_ns and not (self._is_lag_known and self._lag.is_shown):
             self.longest_lag_ns = max(self.longest_lag_ns, stable_ns)
             return
         finding = _divergence_finding(self._differences, self._stable_since_ns, stable_ns, self._circumstance)

@@ -202,8 +202,8 @@ class Nats(System):
     def prepare(self) -> Mapping[str, Any]:
         if self.settings["sync_interval"] == "always":
             self.survives_power_cuts = True
-        # Of more nodes, a minority can hold two of the three replicas.
-        self.survives_minority_loss = self.settings.get("node_count", 0) <= MAX_REPLICAS
+        if self.survives_minority_loss is None:  # Of more nodes, a minority can hold two of the three replicas.
+            self.survives_minority_loss = self.settings.get("node_count", 0) <= MAX_REPLICAS
         if self.settings.get("node_count") == 1:
             # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
             # so its faults keep their usual length.

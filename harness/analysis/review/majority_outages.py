@@ -16,14 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from splitbrain.harness.analysis.fault_steps import list_logged_steps
-from splitbrain.harness.analysis.majorities import MajorityPeriod
+from splitbrain.harness.analysis.majorities import MajorityPeriod, find_lost_data
 from splitbrain.harness.analysis.majority_outages import MajorityService
 from splitbrain.harness.analysis.outages import MIN_WAITED_SHARE, Absence, Outage
 from splitbrain.harness.analysis.slumps import MIN_FAILED_UPDATES, may_be_conflicts
 from splitbrain.harness.diagnosis.lowered import Lowered
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
-from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.sick_periods import list_outages
 from splitbrain.harness.util.units import SECOND
@@ -60,19 +58,6 @@ def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]
             f"not judged: although a majority was up and connected, no update succeeded for {failing_ns / SECOND:.1f} s"
             f" while {period.describe()}, which ended before the recovery timeout{advice}"
         )
-
-
-def find_lost_data(log: RunLog, period: MajorityPeriod) -> str | None:
-    """A node counts only if it is back with its data."""
-    expected, topology = log.expected, log.plan.topology
-    if expected.is_durable and expected.survives_power_cuts and all(role.durable for role in topology.roles):
-        return None
-    for step in list_logged_steps(log):
-        for node in sorted(period.majority.intersection(step.nodes)) if step.start_ns < period.start_ns else ():
-            is_volatile = step.takes_nodes_down and not (expected.is_durable and topology.role_of(node).durable)
-            if is_volatile or (step.effect is Effect.POWER_CUT and not expected.survives_power_cuts):
-                return f"{node} may have come back without its data"
-    return None
 
 
 def find_other_reason(log: RunLog, outage: Outage) -> str | None:

@@ -136,7 +136,8 @@ class NightSearch:
     def _make_reproducer(self, name: str, stored: StoredReproducer, progress: ProgressReporter) -> Reproducer:
         out, plan, counts = self._folder / BISECTIONS_FOLDER, self._cell.plan, (stored.failures, stored.runs)
         if not stored.scenario:
-            return FreshSeeds(self._cell.make_plan_for_seed(plan.seed, str(out)), counts, keeps_passes=False)
+            plan = replace(self._cell.make_plan_for_seed(plan.seed, str(out)), seconds=stored.seconds or plan.seconds)
+            return FreshSeeds(plan, counts, keeps_passes=False)
         source = load_run_or_scenario_to_replay(out, str(self._folder / stored.scenario))
         return make_replays(name, source, plan.cluster, out, progress, counts, keeps_passes=False)
 

@@ -60,6 +60,7 @@ class StoredReproducer(msgspec.Struct, frozen=True, omit_defaults=True):
     scenario: str = ""  # relative to the night's folder; without one, seeds are fresh
     failures: int = 0  # in the campaign's own runs
     runs: int = 0
+    seconds: float = 0.0  # of fresh seeds, if the night has fitted their length to the store
 
 
 class SearchState(msgspec.Struct, omit_defaults=True):

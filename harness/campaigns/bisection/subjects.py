@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
+from statistics import median_low
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -176,7 +177,9 @@ class SubjectFinder:
                     offered[SHRUNK_SCENARIO] = StoredReproducer(example.scenario)
                 if may_replay and example.run:
                     offered[REPLAY] = StoredReproducer(example.run)
-                offered[FRESH_SEEDS] = StoredReproducer("", *counts)
+                records = results.records_by_cell[bucket.cell] if cell.plan.varies_settings else ()
+                seconds = median_low([record.load_seconds for record in records if record.load_seconds] or [0.0])
+                offered[FRESH_SEEDS] = StoredReproducer("", *counts, seconds)
         added = {name: source for name, source in offered.items() if name not in subject.reproducers}
         return subject._replace(reproducers={**subject.reproducers, **added})
 

@@ -26,7 +26,7 @@ from splitbrain.harness.faults.compound.simple_steps import (
 from splitbrain.harness.faults.recording.recorder import StepStart
 from splitbrain.harness.faults.step import Effect
 
-MAINTENANCE_SECONDS = 3.0  # times `time_scale`; an action that takes longer goes on beside the next steps
+MAINTENANCE_SECONDS = 3.0  # times `time_scale`; an action that takes longer ends the script
 
 
 class StepPlayer:
@@ -115,6 +115,7 @@ class StepPlayer:
     def _send_request(self, step: SimpleStep) -> None:
         admin, steps = self.controls.ctx.admin, self.controls.steps
         requests: dict[str, Callable[[], object]]
+        seconds = MAINTENANCE_SECONDS * self.controls.time_scale
         if step.verb is Verb.TRANSFER:
             leader, text = self.find_leader(), f"hand over to {step.nodes[0]}"
             requests = {leader: partial(admin.transfer_leadership, leader, step.nodes[0])} if leader else {}
@@ -122,15 +123,18 @@ class StepPlayer:
             text = "take a snapshot"
             requests = {node: partial(admin.take_snapshot, node) for node in step.nodes if admin.can("take_snapshot")}
         else:
-            text, seconds = f"run `{step.action}`", MAINTENANCE_SECONDS * self.controls.time_scale
+            text = f"run `{step.action}`"
             nodes = step.nodes if step.action in admin.maintenance_actions else ()
             requests = {node: partial(admin.run_maintenance_action, node, step.action, seconds) for node in nodes}
         for node, send in requests.items():
             start = steps.begin(Effect.ADMIN, [node], f"{node} was asked to {text}", fault_type=REQUESTS[step.verb])
-            if send():
-                self.script.verified["request"] = True
+            sent_seconds, is_done = self.script.elapsed_seconds, send()
             steps.end(start)
             self.script.record_line(f"asked {node} to {text}")
+            if is_done:
+                self.script.verified["request"] = True
+            elif step.verb is Verb.MAINTAIN and self.script.elapsed_seconds - sent_seconds >= seconds:
+                raise ScriptAbortedError  # The action may still block its node, which no majority could then count on.
 
     def can_remove(self, node: str) -> bool:
         """The others must all be there, or they might be no majority of the new members."""

@@ -512,6 +512,8 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
     cluster = FakeCluster()
     cluster.node_exit_at_ns = 3 * SECOND
     cluster.exit_fields = {"starts_again": True, "crashed": crashed, "code": 134 if crashed else 3}
+    if not crashed:  # A partition excuses this.
+        cluster.exit_fields["last_lines"] = ["FATAL cannot join the peers: connection refused"]
     if is_unresponsive:
         cluster.respond = lambda request, state: (
             OperationAttempt("n2", error="connect-failed", sent=False)

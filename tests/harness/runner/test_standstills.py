@@ -19,7 +19,11 @@ from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.runner import real_cluster_session, result_files
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_log_file import read_run_log
-from splitbrain.harness.search.known_outages import SHORT_WAITS_PER_FULL_WAIT, list_standstill_errors
+from splitbrain.harness.search.known_outages import (
+    SHORT_RUNS_PER_FULL_RUN,
+    list_standstill_errors,
+    should_stop_at_anomaly,
+)
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_campaign import run_fake_campaign
@@ -92,6 +96,19 @@ def test_store_that_still_serves_something_gets_the_overtime(run_store):
         assert seconds > 50
 
 
+@pytest.mark.slow
+def test_key_that_stays_stuck_gets_the_overtime_only_once(run_store):
+    def is_spared(request):
+        return request.key != "r0"
+
+    first, first_seconds = run_store(is_spared=is_spared)
+    second, second_seconds = run_store(is_spared=is_spared, earlier_results=[first])
+    signature = "liveness/reads/key/no leader in term #"
+    assert name_failures(first.findings)[signature] == "violation"
+    assert name_failures(second.findings)[signature] == "inconclusive"
+    assert 3 * second_seconds < first_seconds
+
+
 def observe(signature, standstill=None, *, is_unexplained=False):
     sighting = Sighting(Failure(signature, is_unexplained=is_unexplained))
     return Observation("run", ConditionSet(), (sighting,), standstill=standstill)
@@ -111,13 +128,37 @@ SHORT_WAIT = observe("liveness/reads", Standstill("stuck", 20, is_cut_short=True
         ([observe("liveness/reads", FULL_WAIT.standstill, is_unexplained=True)], [], False),
         ([FULL_WAIT, observe("liveness/slow", is_unexplained=True)], [], False),
         ([FULL_WAIT], ["liveness/slow"], False),
-        ([FULL_WAIT, *[SHORT_WAIT] * (SHORT_WAITS_PER_FULL_WAIT - 1)], [], True),
-        ([FULL_WAIT, *[SHORT_WAIT] * SHORT_WAITS_PER_FULL_WAIT], [], False),
-        ([FULL_WAIT, *[SHORT_WAIT] * SHORT_WAITS_PER_FULL_WAIT, FULL_WAIT], [], True),
+        ([FULL_WAIT, *[SHORT_WAIT] * (SHORT_RUNS_PER_FULL_RUN - 1)], [], True),
+        ([FULL_WAIT, *[SHORT_WAIT] * SHORT_RUNS_PER_FULL_RUN], [], False),
+        ([FULL_WAIT, *[SHORT_WAIT] * SHORT_RUNS_PER_FULL_RUN, FULL_WAIT], [], True),
     ],
 )
 def test_standstill_is_known_after_a_recent_proof_unless_the_store_can_be_slow(observations, marks, is_known):
     assert list_standstill_errors(observations, map(Failure, marks)) == (("stuck",) if is_known else ())
+
+
+def test_unexplained_failure_is_known_once_it_is_marked():
+    run = observe("liveness/key", Standstill("stuck", 140), is_unexplained=True)
+    assert list_standstill_errors([run], []) == ()
+    assert list_standstill_errors([run], [Failure("liveness/key", is_unexplained=True)]) == ("stuck",)
+
+
+SHORTENED = replace(observe("lost-update"), has_stopped_early=True)
+
+
+@pytest.mark.parametrize(
+    "observations, marks, stops",
+    [
+        ([], ["exit"], True),
+        ([], ["stale-read"], False),
+        ([SHORTENED] * (SHORT_RUNS_PER_FULL_RUN - 1), [], True),
+        ([SHORTENED] * SHORT_RUNS_PER_FULL_RUN, [], False),
+        ([*[SHORTENED] * SHORT_RUNS_PER_FULL_RUN, observe("exit")], [], False),
+        ([*[SHORTENED] * SHORT_RUNS_PER_FULL_RUN, observe("lost-update")], [], True),
+    ],
+)
+def test_runs_stop_at_an_unmarked_anomaly_except_every_tenth(observations, marks, stops):
+    assert should_stop_at_anomaly(observations, map(Failure, marks)) == stops
 
 
 @pytest.mark.thorough

@@ -29,7 +29,11 @@ def search(bugs, seeds, *, history=None, known=(), plan=PLAN, suspects=None, var
     for seed in seeds:
         drawn = () if plan.options else (f"cache={Random(seed).choice(varied['cache'])}",)
         run = steer_plan(replace(plan, seed=seed, varied_options=drawn), history, known, varied)
-        names = {format_fault_type_and_variant(fault) for fault in plan_chaos_schedule(run, history)}
+        names = {
+            name
+            for fault in plan_chaos_schedule(run, history)
+            for name in fault.parameters.get("step_types") or [format_fault_type_and_variant(fault)]
+        }
         present = ConditionSet(
             (*run.options, *run.varied_options),
             tuple(kind for kind in plan.adapter_requests if ("requests", kind) not in run.avoided),

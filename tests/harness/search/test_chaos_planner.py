@@ -86,7 +86,7 @@ def test_long_search_tries_every_kind(long_search):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_faults_fit_into_the_run_and_overlap_only_if_compatible(seed):
-    plan = make_chaos_plan(seed, seconds=120, time_scale=1 + seed % 3)
+    plan = make_chaos_plan(seed, seconds=180, time_scale=1 + seed % 3)
     faults = plan_chaos_schedule(plan, SearchHistory())
     assert len({fault.id for fault in faults}) == len(faults)
     assert all(0 < fault.at < fault.until <= plan.faults_end_ns for fault in faults)
@@ -164,12 +164,16 @@ def test_crash_in_first_start_does_not_count_as_attempt_of_crash_kill():
     assert not memory.attempts_by_kind()["crash:kill"]
 
 
+def list_aimed_moves(faults):
+    return [fault.kind for fault in faults if fault.family == "compound" and fault.kind != "steps"]
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_new_search_plays_all_precise_compound_faults_before_it_repeats_any_but_the_dense_ones(seed):
-    plan = make_chaos_plan(seed, seconds=180)
-    moves = [fault.kind for fault in plan_chaos_schedule(plan, SearchHistory()) if fault.family == "compound"]
+    plan = make_chaos_plan(seed, seconds=240)
+    moves = list_aimed_moves(plan_chaos_schedule(plan, SearchHistory()))
     allowed = {kind.removeprefix("compound:") for kind in allowed_variants_by_fault_type(plan)["compound"]}
-    precise = allowed - COARSE_MOVES
+    precise = allowed - COARSE_MOVES - {"steps"}
     assert set(moves[: 2 * len(precise)]) >= precise
     sparse = precise - DENSE_MOVE_WEIGHTS.keys()
     assert set([move for move in moves if move not in DENSE_MOVE_WEIGHTS][: len(sparse)]) == sparse
@@ -202,7 +206,7 @@ def test_long_search_of_an_earlier_release_starves_no_move():
     kinds = allowed_variants_by_fault_type(make_chaos_plan())["compound"]
     history = SearchHistory(kinds={kind: FaultKindStats(100, 100, seconds=300.0) for kind in kinds})
     faults = plan_chaos_schedule(make_chaos_plan(seconds=900), history)
-    is_dense = [fault.kind in DENSE_MOVE_WEIGHTS for fault in faults if fault.family == "compound"]
+    is_dense = [move in DENSE_MOVE_WEIGHTS for move in list_aimed_moves(faults)]
     assert 0.4 < sum(is_dense) / len(is_dense) < 0.8
 
 

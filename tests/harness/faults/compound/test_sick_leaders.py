@@ -8,12 +8,11 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.crashes import CrashFacts
 from splitbrain.harness.analysis.review.excuses import Ruling, judge_crash
-from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.driver.sick_leaders import would_repeat_outage
-from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.outcome import Outcome
@@ -70,31 +69,18 @@ def test_outage_without_that_promise_is_a_caveat_of_a_pass(stuck):
     assert analysis.caveats[0].startswith("outage: no update succeeded for")
 
 
-def test_wait_that_the_load_did_not_outlast_is_no_outage(stuck):
-    analysis = analyze_run(replace(stuck, times=replace(stuck.times, load_end_ns=list_outages(stuck)[0].end_ns - 1)))
-    assert analysis.outcome == Outcome.PASS
-    assert not any("no update succeeded" in caveat for caveat in analysis.caveats)
-
-
 def test_stall_makes_no_pass_of_a_broken_promise(stuck):
     analysis = analyze_run(replace(stuck, machine=Machine(worst_stall_ns=3 * SECOND)))
     assert (analysis.outcome, [each.rule for each in analysis.lowered]) == (Outcome.INCONCLUSIVE, ["machine"])
 
 
-@pytest.mark.parametrize("doubt", ["was not over", "no update at another node", "load ended"])
-def test_outage_with_another_possible_cause_is_neither_judged_nor_remembered(stuck, doubt):
-    end_ns = list_outages(stuck)[0].end_ns
-    overlap = FaultProgress(DEAF_LEADER.id, FaultPhase.INSTALLED, end_ns - 1)
-    at_leader = [op for op in stuck.operations.failed if all(attempt.node == "n1" for attempt in op.attempts)]
-    log = {
-        "was not over": replace(stuck, faults=replace(stuck.faults, steps=[*stuck.faults.steps, overlap])),
-        "no update at another node": replace(stuck, operations=replace(stuck.operations, failed=at_leader)),
-        "load ended": replace(stuck, times=replace(stuck.times, load_end_ns=end_ns)),
-    }[doubt]
+@pytest.mark.parametrize("early_ns", [0, 1])
+def test_outage_without_its_control_is_neither_judged_nor_remembered(stuck, early_ns):
+    log = replace(stuck, times=replace(stuck.times, load_end_ns=list_outages(stuck)[0].end_ns - early_ns))
     analysis = analyze_run(log)
     assert analysis.outcome == Outcome.PASS
     assert analysis.caveats[0].startswith("not judged")
-    assert doubt in analysis.caveats[0]
+    assert "load ended" in analysis.caveats[0]
     assert not summarize_faults_tried_in_run(log, analysis, "").outages
 
 

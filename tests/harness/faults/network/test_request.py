@@ -60,7 +60,7 @@ def test_administrative_calls_never_meet_a_request_fault():
 
 
 def test_chaos_tries_every_kind_in_a_small_share_of_its_time():
-    faults = plan_chaos_schedule(Plan(nodes=3, faults=("chaos",), seconds=600, seed=1), SearchHistory())
+    faults = plan_chaos_schedule(Plan(nodes=3, faults=("chaos",), seconds=900, seed=1), SearchHistory())
     request_faults = [fault for fault in faults if fault.family == "request"]
     assert {fault.kind for fault in request_faults} == set(KINDS)
     assert len(request_faults) < 0.15 * len(faults)

@@ -158,8 +158,8 @@ def test_chaos_plans_no_write_fault_that_the_run_will_hardly_reach():
 
 
 @pytest.mark.parametrize("faults, expected", [(("chaos",), True), (("chaos", "-disk"), False)])
-def test_one_of_four_runs_of_chaos_opens_with_a_write_fault(faults, expected):
-    plans = [validate_plan(Plan(nodes=3, faults=faults, seed=seed)) for seed in range(1, 5)]
+def test_one_of_five_runs_of_chaos_opens_with_a_write_fault(faults, expected):
+    plans = [validate_plan(Plan(nodes=3, faults=faults, seed=seed)) for seed in range(1, 6)]
     schedules = [plan_chaos_schedule(plan, SearchHistory()) for plan in plans]
     assert sum(is_write_fault(schedule[0]) for schedule in schedules) == expected
     assert any(is_write_fault(fault) for schedule in schedules for fault in schedule) == expected

@@ -1,0 +1,83 @@
+"""Tests which outages during a fault are judged, with the real loop on a fake cluster in virtual time."""
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.topology import RoleLayout
+from splitbrain.harness.util.units import SECOND
+from tests.harness.analysis.test_liveness import Store, error, fail_share, kill, record
+
+UPDATES = ("write", "cas")
+OUTAGE = "liveness/outage/without-leader"
+
+
+def judge(misbehave, faults, *, promise, nodes=("n2",), roles=(), **expected):
+    store = Store(misbehave)
+    store.kills_miss_leader_until_ns = 0 if len(faults) == 1 else 20 * SECOND
+    log = record(store, faults, seconds=20)
+    log.plan = replace(log.plan, roles=roles)
+    log.expected = replace(log.expected, survives_minority_loss=promise, **expected)
+    log.faults.steps = [replace(step, resolved={**step.resolved, "nodes": list(nodes)}) for step in log.faults.steps]
+    analysis = analyze_run(log)
+    return {name: each.outcome for name, each in select_failures(analysis.findings).items()}, analysis
+
+
+def stall(start, end):
+    return fail_share(1, kinds=UPDATES, start=start, end=end)
+
+
+@pytest.mark.parametrize("promise, failures", [(True, {OUTAGE: "violation"}), (None, {}), (False, {})])
+def test_promise_decides_about_an_outage(promise, failures):
+    found, analysis = judge(stall(3, 8), (kill(3, 8),), promise=promise)
+    assert found == failures
+    assert any(caveat.startswith("outage: ") for caveat in analysis.caveats) == (not failures)
+
+
+@pytest.mark.parametrize("promise, failures", [(None, ["inconclusive"]), (False, [])])
+def test_outage_is_unexplained_if_the_store_has_served_without_that_node(promise, failures):
+    assert list(judge(stall(10, 15), (kill(2, 5), kill(10, 15, 2)), promise=promise)[0].values()) == failures
+
+
+def test_updates_just_before_the_recorded_end_of_a_fault_show_nothing():
+    def misbehave(request, node, seconds):
+        return stall(2, 4.905)(request, node, seconds) or stall(10, 15)(request, node, seconds)
+
+    assert not judge(misbehave, (kill(2, 5), kill(10, 15, 2)), promise=None)[0]
+
+
+def test_failover_within_the_timeout_is_the_pause_of_a_pass():
+    found, analysis = judge(stall(3, 4.5), (kill(3, 8),), promise=True)
+    assert not found
+    assert analysis.longest_pause_seconds == pytest.approx(1.5, abs=0.2)
+
+
+def test_fault_that_ends_before_the_timeout_leaves_a_caveat():
+    found, analysis = judge(stall(3, 5), (kill(3.1, 5),), promise=True)
+    assert not found
+    assert any("which ended before the recovery timeout" in caveat for caveat in analysis.caveats)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"nodes": ("n2", "n3")}, {"roles": (RoleLayout("app", ("n1", "n3")), RoleLayout("db", ("n2",)))}],
+    ids=["cluster", "role"],
+)
+def test_store_need_not_serve_without_a_majority(options):
+    found, analysis = judge(stall(3, 8), (kill(3, 8),), promise=True, **options)
+    assert (found, analysis.longest_pause_seconds) == ({}, None)
+
+
+def test_shard_that_is_down_is_no_outage():
+    def misbehave(request, node, seconds):
+        return error(node) if 3 <= seconds < 8 and int(request.key[1:]) % 3 == 1 else None
+
+    assert not judge(misbehave, (kill(3, 8),), promise=None)[0]
+
+
+def test_node_of_the_majority_must_serve_reads():
+    def misbehave(request, node, seconds):
+        return error(node) if 3 <= seconds < 8 and node == "n3" and request.f == "read" else None
+
+    assert judge(misbehave, (kill(3, 8),), promise=True)[0] == {"liveness/outage/reads": "violation"}

@@ -1,0 +1,114 @@
+"""Tests on real nodes that simple steps find a store that is stuck while a majority is up, and accuse no other."""
+
+import json
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.faults.compound.simple_steps import parse_step
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run import run_plan, run_scenario
+from splitbrain.harness.runner.run_log_file import read_run_log
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import SECOND
+
+pytestmark = pytest.mark.slow
+
+ADAPTER = Path(__file__).parents[3] / "support/harness/yardstick/stuck_adapter.py"
+NODES = ("n1", "n2", "n3")
+PLAN = Plan(nodes=3, seconds=3.0, rate=50.0, concurrency=12, workloads=("register",), skip_adapter_check=True)
+FAILOVER = ("write 1", "kill leader n1", "write 1")
+MISSED_UPDATE = ("write 1", "kill follower n3", "write 1", "wait", "back n3", "check")
+
+
+def play(folder, steps, build, *, adapter="Stuck", promise="yes"):
+    parameters = {"order": NODES, "seed": 1, "steps": steps, "is_quiet": True}
+    fault = Fault("compound-1", "compound", "steps", ("all",), parameters, SECOND, 2 * SECOND)
+    plan = replace(PLAN, system=f"{ADAPTER}:{adapter}", build=build, options=(f"promise={promise}",), out=str(folder))
+    scenario = generate_scenario(replace(plan, faults=("compound",), scheduled_faults=(fault,)))
+    return read_run_log(Path(run_scenario(scenario, SilentProgress(), report=False).run))
+
+
+def judge(log, **expected):
+    analysis = analyze_run(replace(log, expected=replace(log.expected, **expected)))
+    return {name: finding.outcome for name, finding in select_failures(analysis.findings).items()}, analysis.caveats
+
+
+@pytest.fixture(scope="module")
+def leaderless(tmp_path_factory):
+    return play(tmp_path_factory.mktemp("leaderless"), FAILOVER, "needs-all-votes")
+
+
+def test_outage_violates_the_promise_although_the_store_recovers_after_the_fault(leaderless):
+    assert judge(leaderless)[0] == {"liveness/outage/without-leader": Outcome.VIOLATION}
+
+
+@pytest.mark.parametrize(
+    "expected, text",
+    [
+        ({"survives_minority_loss": False}, "the adapter denies"),
+        ({"survives_minority_loss": None}, "set `survives_minority_loss`"),
+        ({"survives_minority_loss": None, "served_absences": [f"{node} follower" for node in NODES]}, "set `survives"),
+    ],
+)
+def test_outage_without_a_promise_is_a_caveat(leaderless, expected, text):
+    failures, caveats = judge(leaderless, **expected)
+    assert not failures
+    assert any(caveat.startswith("outage: no update succeeded") and text in caveat for caveat in caveats)
+
+
+def test_missing_only_the_default_timeout_is_no_violation(leaderless):
+    log = replace(leaderless, recovery=replace(leaderless.recovery, declared_timeout_seconds=None))
+    log.plan = replace(log.plan, recovery_seconds=4.0)
+    assert judge(log)[0] == {"liveness/outage/without-leader": Outcome.INCONCLUSIVE}
+
+
+def test_node_that_has_missed_one_update_must_catch_up_without_another(tmp_path):
+    log = play(tmp_path, MISSED_UPDATE, "never-resends", adapter="StuckWithState")
+    assert judge(log)[0] == {"replicas/lag": Outcome.VIOLATION}
+
+
+def test_correct_store_passes_and_states_its_failover(tmp_path):
+    log = play(tmp_path, (*MISSED_UPDATE, *FAILOVER), "correct", adapter="StuckWithState")
+    analysis = analyze_run(log)
+    assert analysis.outcome == Outcome.PASS
+    assert 0 < analysis.longest_pause_seconds < 4
+
+
+@pytest.mark.thorough
+def test_store_without_a_promise_is_not_waited_for(tmp_path):
+    log = play(tmp_path, FAILOVER, "needs-all-votes", promise="no")
+    assert not log.ending.missed_demand
+    assert analyze_run(log).outcome == Outcome.PASS
+
+
+@pytest.mark.thorough
+def test_slow_store_may_take_longer_than_the_timeout_for_many_updates(tmp_path):
+    log = play(tmp_path, ("kill follower n3", "write 12"), "slow-updates")
+    assert not log.ending.missed_demand
+    assert Outcome.VIOLATION not in judge(log)[0].values()
+
+
+def test_random_steps_are_stored_for_a_replay(tmp_path):
+    plan = replace(PLAN, seconds=10.0, faults=("compound:steps",), out=str(tmp_path))
+    result = run_plan(plan, SilentProgress(), report=False)
+    assert result.outcome == Outcome.PASS
+    first = json.loads(Path(result.run, "schedule.json").read_text())[0]
+    verbs = {parse_step(text, NODES).verb for text in first["parameters"]["steps"]}
+    assert verbs > {"check", "write", "back"}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("stops", [True, False])
+def test_run_of_a_search_ends_at_its_first_anomaly(tmp_path, stops):
+    plan = replace(
+        PLAN, build="bug:follower-read-no-wait", seconds=20.0, rate=200.0, faults=("chaos",), out=str(tmp_path)
+    )
+    result = run_plan(plan, SilentProgress(), report=False, stops_at_anomaly=stops)
+    assert (result.outcome, result.observation.has_stopped_early) == (Outcome.VIOLATION, stops)
