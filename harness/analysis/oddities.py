@@ -15,14 +15,14 @@ from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.client_errors import list_most_frequent_errors
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 MIN_SILENT_REQUESTS = 3  # A healthy node may let a request or two time out, as during an election.
 
 
 def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
     yield from _describe_failing_operations(log)
-    yield from _describe_unjudged_slumps(slumps)
+    yield from _describe_unjudged_slumps(log, slumps)
     yield from _describe_unreadable_responses(log)
     yield from _describe_silence_after_write_errors(log, slumps.service)
     for step in log.faults.steps:
@@ -43,8 +43,14 @@ def _describe_failing_operations(log: RunLog) -> Iterator[str]:
             yield f"{workload}: no {f} succeeded after the last fault, and {count} failed"
 
 
-def _describe_unjudged_slumps(slumps: SlumpDetector) -> Iterator[str]:
-    for slump in slumps.list_open_slumps():
+def _describe_unjudged_slumps(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
+    """The final restart has its own checks, and breaks every connection."""
+    restarts_ns = (step.at for step in log.faults.steps if is_final_restart(log.fault_by_id(step.fault)))
+    end_ns = min(restarts_ns, default=NEVER_NS)
+    for whole in slumps.list_open_slumps():
+        slump = whole.replay(reply for reply in whole.replies if reply.completed_ns < end_ns)
+        if not slump.replies:
+            continue
         service, share = slump.service, Share.of(slump.replies)
         # The usual share may rest on too few requests for a slump to be beyond chance.
         if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
