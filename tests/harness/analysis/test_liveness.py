@@ -615,6 +615,23 @@ def test_updates_must_work_after_the_final_restart(is_read_only, expected):
     assert " ".join([analysis.outcome, *names]) == expected
 
 
+def test_connections_that_the_final_restart_has_broken_are_no_caveat():
+    used = set()
+
+    def misbehave(request, node, _seconds):
+        if not any(fault.id == FINAL_RESTART_ID for _, fault in store.injected) or (request.worker, node) in used:
+            return None
+        used.add((request.worker, node))
+        return error(node, "broken")
+
+    store, trigger = Store(misbehave), Trigger(FINAL_READS_EVENT)
+    restart = Fault(FINAL_RESTART_ID, "kill", "kill", ("all",), {"order": NODES}, trigger, trigger)
+    log = record(store, (kill(3, 4), restart), clients=12)
+    log.history = [{**event, "final": False} for event in log.history]  # like the reads that find a node to ask
+    analysis = analyze_run(log)
+    assert (analysis.outcome, [each for each in analysis.caveats if "of the last" in each]) == ("pass", [])
+
+
 def test_outage_that_a_later_fault_has_ended_says_so_with_its_error_and_its_time():
     misbehave = fail_share(1, kinds=("write",), start=4, end=11)
     log = record(Store(misbehave), (kill(3, 4), kill(10, 11, number=2)), seconds=13)
