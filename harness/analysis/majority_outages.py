@@ -43,6 +43,10 @@ class Pause(NamedTuple):
     has_ended: bool  # with a success, and not with its period
 
     @property
+    def length_ns(self) -> int:
+        return self.end_ns - self.start_ns
+
+    @property
     def failing_ns(self) -> int:
         """A failure shows only that the store did not serve when it was sent."""
         return self.failures[-1].invoked_ns - self.failures[0].invoked_ns if len(self.failures) >= MIN_FAILURES else 0
@@ -66,7 +70,7 @@ class MajorityService:
     def measure_longest_pause_seconds(self) -> float | None:
         """Returns None if no fault has left a majority."""
         pauses = map(self.find_longest_pause, self.periods)
-        return max((round((pause.end_ns - pause.start_ns) / SECOND, 1) for pause in pauses), default=None)
+        return max((round(pause.length_ns / SECOND, 1) for pause in pauses), default=None)
 
     def has_served_without(self, period: MajorityPeriod, failures: Iterable[Reply]) -> bool:
         """Returns whether it has been seen to serve such updates while the same nodes were out, in the same parts."""
@@ -86,7 +90,7 @@ class MajorityService:
             elif not node and reply.kind.proves_updates:
                 has_failed = reply.error is not None and any(each.node in period.majority for each in reply.at_nodes)
                 requests += [reply] if reply.is_ok or (is_inside and has_failed) else []
-        return max(_iter_pauses(requests), key=lambda pause: pause.end_ns - pause.start_ns)
+        return max(_iter_pauses(requests), key=attrgetter("length_ns"))
 
     def list_readers(self, period: MajorityPeriod) -> list[str]:
         readers = (Service(is_read=True, node=node) for node in sorted(period.majority))

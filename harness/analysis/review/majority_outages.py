@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from splitbrain.harness.analysis.majorities import MajorityPeriod, find_lost_data
 from splitbrain.harness.analysis.majority_outages import MajorityService
 from splitbrain.harness.analysis.outages import MIN_WAITED_SHARE, Absence, Outage
-from splitbrain.harness.analysis.slumps import MIN_FAILED_UPDATES, may_be_conflicts
+from splitbrain.harness.analysis.slumps import may_be_conflicts
 from splitbrain.harness.diagnosis.lowered import Lowered
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.record.run_log import RunLog
@@ -46,16 +46,15 @@ def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]
         (served.find_longest_pause(each), each) for each in served.periods if each.end_ns - each.start_ns > limit_ns
     ]
     brief = [
-        (pause.failing_ns, period)
+        (pause.length_ns, period)
         for pause, period in pauses
-        if not pause.has_ended and limit_ns < pause.failing_ns <= log.max_outage_ns
-        if len(pause.failures) >= MIN_FAILED_UPDATES
+        if not pause.has_ended and pause.length_ns > limit_ns and 0 < pause.failing_ns <= log.max_outage_ns
     ]
     if brief:
-        failing_ns, period = max(brief, key=lambda each: each[0])
+        length_ns, period = max(brief, key=lambda each: each[0])
         advice = f"; {ADVICE_PROMISE}" if period.is_clean and log.expected.survives_minority_loss is None else ""
         yield (
-            f"not judged: although a majority was up and connected, no update succeeded for {failing_ns / SECOND:.1f} s"
+            f"not judged: although a majority was up and connected, no update succeeded for {length_ns / SECOND:.1f} s"
             f" while {period.describe()}, which ended before the recovery timeout{advice}"
         )
 
