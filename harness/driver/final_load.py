@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from splitbrain.harness.analysis.live_rules import Slump
 from splitbrain.harness.cluster import ANY_NODE
+from splitbrain.harness.driver.known_waits import describe_symptom, is_known_wait
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.operations import invoke_operation
 from splitbrain.harness.driver.overtime import wait_overtime
@@ -38,8 +39,8 @@ def run_final_load(loop: LoopState) -> None:
     load = FinalLoad(loop)
     if not load.is_done():
         loop.progress.print_message("the load is over; waiting until the store serves as it did before")
-        if not load.send_until_done(loop.new_recovery_deadline()) and load.is_worth_overtime():
-            wait_overtime(loop, "updates" if _list_stuck_workloads(log) else "answers", load.send_until_done)
+        if not load.send_until_timeout() and load.is_worth_overtime():
+            wait_overtime(loop, _name_awaited(log), load.send_until_done)
         log.recovery.waited_ns["updates"] = loop.elapsed_ns() - log.recovery.start_ns
         deadline_ns = loop.new_recovery_deadline()
         while loop.has_operations_in_flight() and loop.can_wait_until(deadline_ns):
@@ -69,6 +70,14 @@ class FinalLoad:
         loop, stuck = self._loop, _list_stuck_workloads(self._loop.log)
         has_worked = not stuck or not loop.log.recovery.last_update_ns.keys().isdisjoint(stuck)
         return has_worked and not _has_load_ended(loop) and not loop.should_stop_load()
+
+    def send_until_timeout(self) -> bool:
+        """A known failure gets only the timeout that the adapter declares, also if the default one is longer."""
+        loop, log, deadline_ns = self._loop, self._loop.log, self._loop.new_recovery_deadline()
+        if self.send_until_done(min(deadline_ns, loop.cluster.now() + log.max_outage_ns)):
+            return True
+        is_known = is_known_wait(log, describe_symptom(log, _name_awaited(log), log.recovery.start_ns))
+        return not is_known and self.send_until_done(deadline_ns)
 
     def send_until_done(self, deadline_ns: int) -> bool:
         loop = self._loop
@@ -105,6 +114,10 @@ class FinalLoad:
             if self._sent_count < CONFIRMING_OPERATIONS or (is_requested and slump.goes_on):
                 awaited.append(slump)
         return awaited
+
+
+def _name_awaited(log: RunLog) -> str:
+    return "updates" if _list_stuck_workloads(log) else "answers"
 
 
 def _list_stuck_workloads(log: RunLog) -> list[str]:

@@ -33,7 +33,7 @@ def wait_overtime(loop: LoopState, awaited: str, wait_until: Callable[[int], boo
         return False
     if is_known_wait(log, symptom):
         loop.progress.print_message(f"{awaited} are missing, as in an earlier run; not waiting for a slow recovery")
-        margin_ns = max(round(SHORT_WAIT_SHARE * timeout_ns), compute_client_margin_ns(log))
+        margin_ns = max(round(SHORT_WAIT_SHARE * log.max_outage_ns), compute_client_margin_ns(log))
         deadline_ns = min(deadline_ns, loop.cluster.now() + margin_ns)
     else:
         loop.progress.print_message(
