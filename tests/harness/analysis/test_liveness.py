@@ -556,7 +556,7 @@ def test_replayed_cas_that_mismatches_under_faults_has_been_answered():
     assert not [each for each in analyze_run(log).findings if "under faults" in each.subject + each.evidence]
 
 
-@pytest.mark.parametrize("share, failures", [(1, ["under-faults", "outage"]), (0.3, [])])
+@pytest.mark.parametrize("share, failures", [(1, ["under-faults"]), (0.3, [])])
 def test_store_that_serves_nothing_under_its_faults_is_not_idle(share, failures):
     misbehave = fail_share(share, kinds=("read", "write", "cas"), start=2, end=9.9)
     log = record(Store(misbehave), (kill(2, 10),), seconds=10)
@@ -567,10 +567,10 @@ def test_store_that_serves_nothing_under_its_faults_is_not_idle(share, failures)
 @pytest.mark.parametrize(
     "roles, nodes, failures",
     [
-        ({}, ["n2"], {"under-faults", "outage"}),
+        ({}, ["n2"], {"under-faults"}),
         ({}, ["n2", "n3"], set()),
         ({"app": ("n1", "n3"), "db": ("n2",)}, ["n2"], set()),
-        ({"db": NODES}, ["n2"], {"under-faults", "outage"}),
+        ({"db": NODES}, ["n2"], {"under-faults"}),
     ],
 )
 def test_store_need_not_serve_while_a_fault_has_taken_its_majority(roles, nodes, failures):
