@@ -34,7 +34,8 @@ def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDetector | None = None) -> list[str]:
     caveats = [*list_caveats_for_any_outcome(log), *_describe_unread_roles(log), *_describe_missing_faults(log)]
     caveats += _describe_unfinished_moves(log)
-    caveats += [f"the load ended early, since {reason}" for reason in [log.ending.missed_demand] if reason]
+    if reason := log.ending.missed_demand:
+        caveats.append(f"the load ended early, since {reason}")
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)
     caveats += describe_untested_durability(log)

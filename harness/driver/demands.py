@@ -15,7 +15,7 @@ A healthy store meets a demand within a failover. Otherwise the wait depends on 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 
@@ -190,10 +190,11 @@ class Demands:
 
     def _review(self, wait: _Wait, now_ns: int) -> None:
         """Decides whether to go on waiting."""
-        log, (stake, since_ns) = self._log, find_stake(self._log, self._slumps)
         if not wait.has_probed and (self.load.unread_nodes or (wait.catch_up and self._may_have_new_leader())):
             self._probe(wait, now_ns)
             return
+        log = self._log
+        stake, since_ns = find_stake(log, self._slumps)
         if wait.catch_up:
             if stake not in {Stake.PROMISE, Stake.RECOVERY}:
                 self._end(now_ns, is_met=False)
@@ -235,8 +236,8 @@ class Demands:
     def _announce(self, wait: _Wait, awaited: str) -> None:
         if not wait.is_announced and self._wait:
             wait.is_announced = True
-            out: Collection[str] = sorted(set(self._log.plan.node_ids).difference(wait.demand.nodes))
-            self.print_message(f"waiting for {awaited}{f' without {join_with_and(list(out))}' if out else ''}")
+            out = sorted(set(self._log.plan.node_ids).difference(wait.demand.nodes))
+            self.print_message(f"waiting for {awaited}{f' without {join_with_and(out)}' if out else ''}")
 
     def _end(self, now_ns: int, *, is_met: bool) -> None:
         assert self._wait

@@ -47,8 +47,14 @@ def _read_typed_steps(fault: RecordedFault) -> Iterator[FaultStep]:
         step = FaultStep(fault.id, start.effect, start.nodes, at_ns - start.age_ns, None, start.text, start.links)
         holds = tuple(hold.shift(step.start_ns) for hold in start.holds)
         traps = tuple(trap.shift(step.start_ns) for trap in start.traps)
-        step = replace(step, crash_point=start.crash_point, is_graceful=start.is_graceful, holds=holds, traps=traps)
-        step = replace(step, fault_type=start.fault_type)
+        step = replace(
+            step,
+            crash_point=start.crash_point,
+            is_graceful=start.is_graceful,
+            fault_type=start.fault_type,
+            holds=holds,
+            traps=traps,
+        )
         if step.takes_nodes_down:
             step = replace(step, kill_duration_ns=start.age_ns)
         nodes_by_end: dict[int | None, list[str]] = {}
