@@ -71,6 +71,10 @@ class Topology(msgspec.Struct, frozen=True):
     def roles_with_leader(self) -> tuple[RoleLayout, ...]:
         return tuple(role for role in self.roles if role.has_leader)
 
+    def home_node_of(self, worker: int) -> str:
+        """Returns the node that a client is assigned to. A partition always puts the client on that node's side."""
+        return self.client_nodes[worker % len(self.client_nodes)]
+
     def role_named(self, name: str) -> RoleLayout:
         return next(role for role in self.roles if role.name == name)
 

@@ -166,4 +166,7 @@ def test_night_with_only_marked_failures_is_green(recorded, tmp_path, seed):
 def test_mark_of_a_harmless_exit_does_not_cover_a_later_outage(recorded, tmp_path):
     mark(tmp_path, run_night(tmp_path, [recorded("harmless-exit.none.local")]).groups)
     night = run_night(tmp_path, [recorded("exit-then-outage.none.local")])
-    assert (night.outcome, name_unmarked_failures(night)) == ("violation", {("liveness/reads/internal error", False)})
+    assert (night.outcome, name_unmarked_failures(night)) == (
+        "violation",
+        {("liveness/reads/all/internal error", False)},
+    )

@@ -42,7 +42,7 @@ def name_crash(crash: Crash) -> str:
 
 
 def name_gist(crash: Crash) -> str:
-    parts = filter(None, (mask_crash_message(shorten_for_quoting(part)) for part in crash.gist))
+    parts = filter(None, (*(mask_crash_message(shorten_for_quoting(part)) for part in crash.gist), crash.number))
     return "/".join(re.sub(r"^(in|at) ", lambda word: word[0].title(), part) for part in parts)  # unlike a site
 
 

@@ -1,9 +1,9 @@
 """Finds the *delays*: the recoveries from a restart or heal that took longer than the timeout.
 
 A store that is late after one fault may be well by the end of the run, so the final reads alone would let it pass.
-There are three sources, since clients send nothing while the loop waits for a node: the slumps of the load, the rounds
-of final reads, and the time until a restarted node opened its port. Each gives a lower bound. Only calm time counts
-(`harness/record/calm_periods.py`), since a correct store may wait for a peer that another fault keeps down.
+There are four sources: the slumps of the load, the requests that the store has held (`pauses.py`), the rounds of final
+reads, and the time until a restarted node opened its port, in which clients may send nothing. Each gives a lower bound.
+Only calm time counts (`harness/record/calm_periods.py`), since a correct store may wait for a peer that is down.
 
 For example, a fault is healed at 20 s, the timeout is 10 s, and a client writes once a second:
 
@@ -11,6 +11,7 @@ For example, a fault is healed at 20 s, the timeout is 10 s, and a client writes
 |---|---|
 | all from 20 s to 34 s | at least 14 s |
 | all but one from 20 s to 50 s | at least 30 s: one answer is no recovery |
+| none, but those sent at 20 s succeed only at 34 s | 14 s |
 | those from 20 s to 24 s, and one at 34 s | none: the store was back in time, and one failure is no outage |
 """
 
@@ -20,10 +21,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
+from statistics import median
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.outages import Extent, Outage
-from splitbrain.harness.analysis.service import Reply, find_longest_gap
+from splitbrain.harness.analysis.pauses import MIN_HELD_SHARE, iter_pauses
+from splitbrain.harness.analysis.service import Reply, ServiceLog, find_longest_gap
 from splitbrain.harness.analysis.slumps import (
     SUSPICIOUS_CHANCE,
     Share,
@@ -36,7 +39,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.calm_periods import find_longest_calm
+from splitbrain.harness.record.calm_periods import find_longest_calm, list_calm_periods
 from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -83,6 +86,7 @@ def check_recoveries(log: RunLog, slumps: SlumpDetector) -> Iterator[Outage]:
         yield from _iter_late_parts(log, slump, has_ended=True)
     for slump in slumps.list_open_slumps():
         yield from _iter_late_parts(log, slump, has_ended=False)
+    yield from _iter_hangs(log, slumps.service)
     if (length_ns := log.recovery.outage_ns.get("reads", 0)) > log.max_outage_ns:
         yield _make_delay(log, "reads failed", (log.recovery.start_ns, log.recovery.start_ns + length_ns))
 
@@ -128,6 +132,26 @@ def _iter_late_ports(log: RunLog) -> Iterator[Outage]:
             subject = f"after {recovery.fault.id}, {nodes[0] if len(nodes) == 1 else 'a node'} accepted no connection"
             delay = _make_delay(log, subject, recovery.calm, nodes)
             yield replace(delay, extent=Extent.PORT, allowed_ns=allowed_ns, has_ended=has_ended)
+
+
+def _iter_hangs(log: RunLog, service: ServiceLog) -> Iterator[Outage]:
+    """A store that takes so long for most requests is only slow."""
+    min_held_ns = MIN_HELD_SHARE * log.max_outage_ns
+    if service.longest_answer_ns < min_held_ns:
+        return
+    for is_read in (False, True):
+        answers = [each for each in service.select(is_read=is_read) if each.error is None]
+        if not answers or median(each.completed_ns - each.invoked_ns for each in answers) >= min_held_ns:
+            continue
+        for period in list_calm_periods(log):
+            times = period.restart_ns, period.end_ns
+            replies = service.select_between(*times)
+            requests = [each for each in replies if (each.kind.is_read if is_read else each.kind.proves_updates)]
+            for pause in iter_pauses(requests, replies, times, log.max_outage_ns):
+                if pause.has_ended and pause.held and pause.unserved_ns > log.max_outage_ns:
+                    subject = f"{'reads' if is_read else 'updates'} hung"
+                    delay = _make_delay(log, subject, pause.unserved, details=[pause.describe_requests()])
+                    yield replace(delay, extent=Extent.READS if is_read else Extent.UPDATES)
 
 
 def _iter_late_parts(log: RunLog, slump: Slump, *, has_ended: bool) -> Iterator[Outage]:

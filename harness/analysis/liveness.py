@@ -7,7 +7,7 @@ recovery (`late_recoveries.py`) from none. These are the outages:
 | signature | the store |
 |---|---|
 | `liveness/responses/ERROR` | sends responses that the adapter cannot read, or the adapter is wrong |
-| `liveness/reads/ERROR` | serves no final read of most keys |
+| `liveness/reads/all/ERROR` | serves no final read of most keys |
 | `liveness/reads/node/ERROR`, `liveness/reads/key/ERROR` | serves none at some node, or of some key |
 | `liveness/updates` | serves no update of some workload |
 | `liveness/node/reads`, `liveness/node/updates` | has a node that stays in a slump (`slumps.py`) |
@@ -194,7 +194,7 @@ def _make_reads_finding(log: RunLog, node: str, *, is_of_keys: bool) -> Finding:
             f"{quoted_node} runs, but does not serve",
             f"{label}: {ANSI_COLOUR_CODE.sub('', line)}",
         ]
-    extent = "node" if node else "key" if is_of_keys else ""
+    extent = "node" if node else "key" if is_of_keys else "all"
     name = "" if TRANSPORT_ERROR.search(error) or count < MIN_NAMING_SHARE * len(failed) else error_signature(error)
     finding = _make_finding("reads", [*lines, _describe_wait(log, "reads")])
     finding = replace(finding, part="/".join(filter(None, [extent, name])), node=quoted_node)

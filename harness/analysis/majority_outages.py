@@ -1,8 +1,8 @@
 """Finds the outages during faults that have left a majority up and fully connected (`majorities.py`).
 
-A *pause* lasts from the first update that is sent after a success until the next success, at any node. It is an
-*outage* if the majority's own clients have kept failing at the majority's nodes for longer than the recovery timeout.
-The same goes for the reads at one of those nodes, if all nodes once served reads at the same time.
+A pause (`pauses.py`) of the updates is an *outage* if the majority's own clients have gone unserved at the majority's
+nodes for longer than the recovery timeout. The same goes for the reads at one of those nodes, if all nodes once served
+reads at the same time.
 
 | signature | what was not served |
 |---|---|
@@ -13,16 +13,14 @@ The same goes for the reads at one of those nodes, if all nodes once served read
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
-from typing import NamedTuple
 
 from splitbrain.harness.analysis.majorities import MajorityPeriod, list_majority_periods, name_absence
 from splitbrain.harness.analysis.outages import Absence, Extent, Outage
+from splitbrain.harness.analysis.pauses import Pause, iter_pauses
 from splitbrain.harness.analysis.service import Reply, Service, ServiceLog
-from splitbrain.harness.analysis.slumps import describe_most_frequent_error
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS
@@ -31,25 +29,8 @@ from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.units import SECOND
 
 OUTAGE_RULE = "outage"
-MIN_FAILURES = 3  # Clients with long timeouts send few requests.
 # A sharded store fails the keys of the node that is out, and a load has few keys at a time.
 MIN_FAILED_KEYS = 5
-
-
-class Pause(NamedTuple):
-    start_ns: int
-    end_ns: int
-    failures: Sequence[Reply]  # in the order of their invocations
-    has_ended: bool  # with a success, and not with its period
-
-    @property
-    def length_ns(self) -> int:
-        return self.end_ns - self.start_ns
-
-    @property
-    def failing_ns(self) -> int:
-        """A failure shows only that the store did not serve when it was sent."""
-        return self.failures[-1].invoked_ns - self.failures[0].invoked_ns if len(self.failures) >= MIN_FAILURES else 0
 
 
 class MajorityService:
@@ -58,6 +39,8 @@ class MajorityService:
     def __init__(self, log: RunLog, service: ServiceLog) -> None:
         self.periods = [] if log.capabilities.is_deterministic else list_majority_periods(log)
         self._log, self._service = log, service
+        self._homes = list(map(log.plan.topology.home_node_of, range(log.plan.concurrency)))  # by worker
+        self._pauses: dict[tuple[int, str], Pause] = {}  # by the start of the period, and the node
         self._served_keys: dict[str, set[str]] = defaultdict(set)  # by absence
         for period in self.periods:
             if period.is_clean and (keys := self._list_served_keys(period)):
@@ -80,79 +63,80 @@ class MajorityService:
 
     def find_longest_pause(self, period: MajorityPeriod, node: str = "") -> Pause:
         """That of the updates, or of the reads at this node."""
-        clients = self._log.plan.topology.client_nodes
-        requests: list[Reply] = []
-        for reply in self._select(period):
-            is_inside = clients[reply.worker % len(clients)] in period.majority
-            if node and reply.kind.is_read:
-                own = (each for each in reply.at_nodes if each.node == node)
-                requests += (each for each in own if is_inside or each.error is None)
-            elif not node and reply.kind.proves_updates:
-                has_failed = reply.error is not None and any(each.node in period.majority for each in reply.at_nodes)
-                requests += [reply] if reply.is_ok or (is_inside and has_failed) else []
-        return max(_iter_pauses(requests), key=attrgetter("length_ns"))
+        if (period.start_ns, node) not in self._pauses:
+            times = period.start_ns, period.end_ns
+            inside = (each for each in self._service.select_between(*times) if self._is_inside(period, each))
+            others = (each for each in inside if node in {"", each.node})
+            pauses = iter_pauses(self._select(period, node), others, times, self._log.max_outage_ns)
+            self._pauses[period.start_ns, node] = max(pauses, key=attrgetter("length_ns"))
+        return self._pauses[period.start_ns, node]
+
+    def has_served_updates(self, period: MajorityPeriod, start_ns: int, end_ns: int) -> bool:
+        return any(each.is_ok and start_ns < each.completed_ns < end_ns for each in self._select(period, ""))
 
     def list_readers(self, period: MajorityPeriod) -> list[str]:
         readers = (Service(is_read=True, node=node) for node in sorted(period.majority))
         return [reader.node for reader in readers if self._service.has_served_jointly(reader)]
 
-    def _select(self, period: MajorityPeriod) -> list[Reply]:
-        replies, key = self._service.replies, attrgetter("completed_ns")
-        completed = replies[
-            bisect_left(replies, period.start_ns, key=key) : bisect_right(replies, period.end_ns, key=key)
-        ]
-        return [reply for reply in completed if reply.invoked_ns >= period.start_ns]
+    def _select(self, period: MajorityPeriod, node: str) -> Iterator[Reply]:
+        """Any success ends a pause, but only the majority's own clients and nodes can show one."""
+        for reply in self._service.select_between(period.start_ns, period.end_ns):
+            if node:
+                requests = [each for each in reply.at_nodes if each.node == node and reply.kind.is_read]
+            else:
+                requests = [reply] if reply.kind.proves_updates and (reply.is_ok or reply.error is not None) else []
+            is_timely = period.start_ns <= reply.invoked_ns and reply.completed_ns <= period.end_ns
+            yield from (
+                each for each in requests if (is_timely and each.error is None) or self._is_inside(period, each)
+            )
+
+    def _is_inside(self, period: MajorityPeriod, reply: Reply) -> bool:
+        is_at_majority = any(each.node in period.majority for each in reply.at_nodes)
+        return is_at_majority and self._homes[reply.worker] in period.majority
 
     def _list_served_keys(self, period: MajorityPeriod) -> list[str]:
         """A fault acts a little after its recorded start, and ends a little before its recorded end."""
-        inner = period._replace(
-            start_ns=period.start_ns + RECORDING_DELAY_NS, end_ns=period.end_ns - RECORDING_DELAY_NS
-        )
-        updates = [reply for reply in self._select(inner) if reply.kind.proves_updates]
-        served = [reply for reply in updates if reply.is_ok and reply.node in period.majority]
-        if not served or (not (pause := self.find_longest_pause(period)).has_ended and pause.failing_ns):
+        start_ns, end_ns = period.start_ns + RECORDING_DELAY_NS, period.end_ns - RECORDING_DELAY_NS
+        served = [
+            reply
+            for reply in self._service.select_between(start_ns, end_ns)
+            if start_ns <= reply.invoked_ns and reply.completed_ns <= end_ns
+            if reply.kind.proves_updates and reply.is_ok and reply.node in period.majority
+        ]
+        if not served or (not (pause := self.find_longest_pause(period)).has_ended and pause.unserved_ns):
             return []
         return [key for reply in served for key in reply.keys]
-
-
-def _iter_pauses(requests: Sequence[Reply]) -> Iterator[Pause]:
-    """Takes successes and failures. Yields at least one pause, which may be empty."""
-    moments = [(each.invoked_ns, False, each) for each in requests]
-    moments += [(each.completed_ns, True, each) for each in requests if each.error is None]
-    waiting: list[Reply] = []
-    for at_ns, is_success, request in sorted(moments, key=lambda moment: moment[:2]):
-        if not is_success:
-            waiting.append(request)
-        elif waiting:
-            yield Pause(waiting[0].invoked_ns, at_ns, [each for each in waiting if each.error], has_ended=True)
-            waiting = []
-    end_ns = max((each.completed_ns for each in waiting), default=0)
-    yield Pause(waiting[0].invoked_ns if waiting else 0, end_ns, waiting, has_ended=not waiting)
 
 
 def check_majorities(log: RunLog, served: MajorityService) -> Iterator[Outage]:
     for period in served.periods:
         if period.end_ns - period.start_ns <= log.max_outage_ns:
             continue
-        if (pause := served.find_longest_pause(period)).failing_ns > log.max_outage_ns:
-            yield _make_outage(log, served, period, pause)
+        updates = served.find_longest_pause(period)
+        if updates.unserved_ns > log.max_outage_ns:
+            yield _make_outage(log, served, period, updates)
             continue
         for node in served.list_readers(period):
-            if (pause := served.find_longest_pause(period, node)).failing_ns > log.max_outage_ns:
-                yield _make_outage(log, served, period, pause, node)
+            if (reads := served.find_longest_pause(period, node)).unserved_ns <= log.max_outage_ns:
+                continue
+            # A check sends its first update only once the reads have been failing for a while.
+            if updates.unserved_ns and not served.has_served_updates(period, *reads.unserved):
+                yield _make_outage(log, served, period, reads)
+                break
+            yield _make_outage(log, served, period, reads, node)
 
 
 def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, pause: Pause, node: str = "") -> Outage:
-    absence, end_ns = name_absence(log, period), pause.failures[-1].invoked_ns
+    absence, (start_ns, end_ns) = name_absence(log, period), pause.unserved
     first_out, condition = absence.partition(" ")[0], period.describe()
     part = f"without-{next(name for name in ('leader', 'follower', 'node') if f' {name}' in absence)}"
     if period.sick_fault:
         part, condition = period.sick_fault.kind, COMPOUND_FAULTS[period.sick_fault.kind].sickness.format(first_out)
     subject = f"{node} served no read" if node else "no update succeeded"
     lines = [
-        f"{subject} for {pause.failing_ns / SECOND:.0f} s while {condition}",
+        f"{subject} for {pause.unserved_ns / SECOND:.0f} s while {condition}",
         f"{', '.join(sorted(period.majority))} were up and connected",
-        describe_most_frequent_error(pause.failures),
+        pause.describe_requests(),
         ADVICE_RECOVERY_TIMEOUT,
     ]
     finding = Finding(
@@ -164,7 +148,6 @@ def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, p
         evidence="\n".join(lines),
         at_ns=end_ns,
     )
-    start_ns = pause.failures[0].invoked_ns
     return Outage(
         finding,
         Extent.READS if node else Extent.UPDATES,
@@ -175,5 +158,5 @@ def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, p
         has_ended=True,
         nodes=(node,) if node else (),
         replies=pause.failures,
-        absence=Absence(period, pause.has_ended, served.has_served_without(period, pause.failures)),
+        absence=Absence(period, pause.has_ended, served.has_served_without(period, [*pause.failures, *pause.held])),
     )

@@ -46,6 +46,9 @@ def add_released_log_names(finding: Finding, error: LogError) -> Finding:
         earlier = error_signature(message)
     former = compute_finding_signature(replace(finding, rule=name))
     in_1_2 = compute_finding_signature(replace(finding, rule=name_crash(error.crash.as_in_1_2())))
+    if error.crash.number:
+        in_1_3 = compute_finding_signature(replace(finding, rule=name_crash(error.crash.as_in_1_3())))
+        finding = replace(finding, signature_in_1_3=in_1_3)
     return replace(finding, former_signatures=(former,), signature_in_1_2=in_1_2, earlier_error=earlier)
 
 

@@ -6,10 +6,11 @@ questions to this one measure. It covers the whole run: a reply says whether a f
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -103,6 +104,7 @@ class ServiceLog:
 
     def __init__(self, log: RunLog) -> None:
         self.replies: list[Reply] = []  # in the order of their completion
+        self.longest_answer_ns = 0  # of any request
         self._log = log
         self._invocations: dict[int, Event] = {}
         self._periods: list[CalmPeriod] = []
@@ -120,6 +122,8 @@ class ServiceLog:
             return None
         reply = _make_reply(invocation, event, self._find_period(invocation["t"], event["t"]))
         self.replies.append(reply)
+        if reply.error is None:
+            self.longest_answer_ns = max(self.longest_answer_ns, reply.completed_ns - reply.invoked_ns)
         if not reply.is_final:
             self._count_joint_answers(reply)
         return reply
@@ -128,6 +132,13 @@ class ServiceLog:
         """Yields the replies to all reads or all updates. With a node, it yields the attempts there."""
         replies = (reply for reply in self.replies if reply.kind.is_read == is_read)
         return (each for reply in replies for each in reply.at_nodes if each.node == node) if node else replies
+
+    def select_between(self, start_ns: int, end_ns: int) -> list[Reply]:
+        """Returns the replies that came in that time, and the later answers to requests that were open at its end."""
+        key = attrgetter("completed_ns")
+        first, last = bisect_left(self.replies, start_ns, key=key), bisect_right(self.replies, end_ns, key=key)
+        later = self.replies[last : bisect_right(self.replies, end_ns + self.longest_answer_ns, key=key)]
+        return self.replies[first:last] + [each for each in later if each.error is None and each.invoked_ns < end_ns]
 
     def has_served_jointly(self, service: Service) -> bool:
         """Returns whether all nodes of that node's role have served at the same time.

@@ -283,7 +283,7 @@ class JobDispatcher:
         ]
         expected, errors = sorted(collect_signatures(observations)), list_standstill_errors(observations, known)
         job = replace(job, known=known, expected=tuple(expected), standstill_errors=errors)
-        self._pool.submit_job(replace(job, stops_at_anomaly=should_stop_at_anomaly(observations, known)))
+        self._pool.submit_job(replace(job, stops_at_anomaly=should_stop_at_anomaly(observations)))
 
     def _fit_run_length(self, job: Job) -> Job:
         if job.scenario or not job.plan.varies_settings:

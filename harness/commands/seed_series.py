@@ -73,7 +73,7 @@ class SeedSeries:
         may_be_last = spec.seed in self.seeds[-self.jobs :] or not self.runs.has_time_for(expected_seconds)
         report: ReportPolicy = True if may_be_last or not self.has_budget else "unless-pass"
         earlier = self.runs.results
-        stops = should_stop_at_anomaly((result.observation for result in earlier), ())
+        stops = should_stop_at_anomaly(result.observation for result in earlier)
         return run_plan(spec, progress, sys.argv[1:], report=report, earlier_results=earlier, stops_at_anomaly=stops)
 
     def add_result(self, result: RunResult, overhead_seconds: float) -> None:

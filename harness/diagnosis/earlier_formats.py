@@ -7,7 +7,7 @@
 | up to 1.0 | A mark covered every signature that begins with its own, and had no conditions. |
 | 1.1 | A crash was named after its message alone. Today's findings list those names as `former_signatures`. |
 | 1.2 | A crash could have another site or gist. Today's findings have that name as `signature_in_1_2`. |
-| 1.3 | An exit or an outage could be named after a line nearby. Every mark also matches `signature_in_1_3`. |
+| 1.3 | A name could come from a line nearby, or lack a number. Every mark also matches `signature_in_1_3`. |
 
 Nothing here may change, since it has to match files that users have committed.
 """

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, ANOMALY_TYPES
+from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, ANOMALY_TYPES, get_anomaly_type
 from splitbrain.harness.diagnosis.conditions import RESTART, ConditionSet
 from splitbrain.harness.diagnosis.earlier_formats import is_cut_short
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
@@ -121,6 +121,13 @@ def match_accepted(accepted: Failure, seen: Failure, *, is_fixed: bool = False) 
     else:
         has_same_details = True
     return match if has_same_details and match is not Match.POSSIBLE else Match.DIFFERENT
+
+
+def may_turn_out_as(rule: str, signature: str) -> bool:
+    """Returns whether what the checker has found in a part of a history may get that signature from the whole run."""
+    anomaly, expected = get_anomaly_type(rule), parse_signature(signature)
+    is_related = _match_signatures(expected.rule, anomaly.canonical_name) is not Match.DIFFERENT
+    return is_related or expected.rule in anomaly.follows_from
 
 
 def needs_conditions(signature: str) -> bool:

@@ -76,7 +76,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     earlier_error: str = ""  # the node's error as releases before 1.0 wrote it in `rule` or `part`, if that differs
     former_signatures: tuple[str, ...] = ()  # what release 1.1 may have called a crash, even if that is the same
     signature_in_1_2: str = ""  # likewise for that release
-    signature_in_1_3: str = ""  # of an exit or an outage that was then named after a line nearby
+    signature_in_1_3: str = ""  # if it was then named after a line nearby, or without its assertion's number
     stack: tuple[str, ...] = ()  # of a crash, innermost first
     call_paths: tuple[tuple[str, ...], ...] = ()  # of each occurrence of a crash: its function and callers
     last_words: tuple[str, ...] = ()  # of each occurrence of a crash that is not identified, with masked values

@@ -30,6 +30,14 @@ class CatchUp:
         """Needs `is_done`."""
         return self._result.result()
 
+    @property
+    def is_complete(self) -> bool:
+        return all(comparison.is_complete for comparison in self._comparisons)
+
+    @property
+    def has_difference(self) -> bool:
+        return any(comparison.differences for comparison in self._comparisons)
+
     def stop(self) -> None:
         self._is_stopped.set()
 

@@ -34,7 +34,7 @@ class DemandedLoad:
         self.unread_nodes: set[str] = set()
         self._usual_load, self._plan = usual_load, plan
         self._mix = mix if any(not WORKLOADS[name].timer_seconds for name in plan.workloads) else None
-        self._clients = plan.topology.client_nodes
+        self._topology, self._clients = plan.topology, plan.topology.client_nodes
         self._writers: list[str] = []
         self._next_writer = cycle(self._writers)
         self._readers: Collection[str] = ()
@@ -105,7 +105,7 @@ class DemandedLoad:
         return None
 
     def _next_read(self, now: int, free: Sequence[int]) -> Invocation | None:
-        asked = {self._get_home(worker) for worker, is_read in self._open.items() if is_read}
+        asked = {self._topology.home_node_of(worker) for worker, is_read in self._open.items() if is_read}
         for node in sorted(self.unread_nodes - asked):
             if invocation := self._draw(now, node, free, is_read=True):
                 return invocation
@@ -113,12 +113,9 @@ class DemandedLoad:
                 self.unread_nodes.remove(node)
         return None
 
-    def _get_home(self, worker: int) -> str:
-        return self._clients[worker % len(self._clients)]
-
     def _draw(self, now: int, node: str, free: Sequence[int], *, is_read: bool) -> Invocation | None:
         assert self._mix
-        workers = [worker for worker in free if self._get_home(worker) == node]
+        workers = [worker for worker in free if self._topology.home_node_of(worker) == node]
         for _ in range(MAX_DRAWS if workers else 0):
             if (op := self._mix.next_op(now, len(workers))) is None:
                 continue

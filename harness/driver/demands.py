@@ -1,8 +1,9 @@
 """Keeps the faults as they are until the store has met a *demand*: it serves updates, or its nodes pass a check.
 
-In a *check*, each node must serve reads if all nodes have done so before. With `local_state`, the usual load then
-pauses until the nodes hold the same data. Scripts make demands (`harness/faults/compound/demands.py`). A search also
-makes one after some of its episodes, since the next restart might cure a node that is stuck. That is a *look*.
+In a *check*, the usual load pauses until the nodes hold the same data, if the adapter has `local_state`. Then each node
+must serve reads, if all have done so before. Those come last, since a read that goes through the log would end a lag.
+Scripts make demands (`harness/faults/compound/demands.py`). A search also makes one after some of its episodes, since
+the next restart might cure a node that is stuck. That is a *look*.
 
 A healthy store meets a demand within a failover. Otherwise the wait depends on what is at stake (`analysis/waits.py`):
 
@@ -50,6 +51,9 @@ PATIENCE_NS = 4 * SECOND  # times `time_scale`; until then, nothing is asked abo
 REVIEW_INTERVAL_NS = SECOND
 LOOK_PROBABILITY = 0.4
 MAX_LOOK_SHARE = 0.1  # of the run so far
+NOT_COMPARED = "not tested: whether each replica catches up during the run, since some could not be compared in time"
+PROBED_LAG = "not judged: a replica stayed behind until Splitbrain sent another update, which a new leader may need"
+ADVICE_LEADER = "with `is_leader`, it sends none unless the leader is new"
 KEPT_DIFFERING = "the replicas kept differing"
 
 
@@ -74,6 +78,8 @@ class _Wait:
     review_ns: int
     missing_updates: int = 0
     catch_up: CatchUp | None = None
+    has_compared: bool = False
+    has_read: bool = False
     has_probed: bool = False
     is_announced: bool = False
 
@@ -144,8 +150,6 @@ class Demands:
             self._end(now_ns, is_met=False)
             return
         self.load.demand_updates(nodes, demand.updates * self._has_updates, now_ns, is_offer=demand.is_offer)
-        if demand.checks_nodes:
-            self.load.demand_reads(nodes, list(filter(self._slumps.has_served_reads, nodes)), now_ns)
 
     def advance(self, now_ns: int) -> None:
         if (wait := self._wait) is None:
@@ -156,7 +160,7 @@ class Demands:
         elif wait.catch_up and wait.catch_up.is_done:
             self._end_catch_up(wait, wait.catch_up, now_ns)
         elif not (wait.catch_up or self.load.missing_updates or self.load.unread_nodes):
-            self._begin_catch_up(wait, now_ns)
+            self._begin_next_part(wait, now_ns)
         elif 0 < self.load.missing_updates < wait.missing_updates:
             self._restart(wait, now_ns)
             wait.review_ns = now_ns + self._patience_ns
@@ -168,25 +172,34 @@ class Demands:
         wait.start_ns, self._waited_ns = now_ns, self.measure_waited_ns(now_ns)
         wait.missing_updates = self.load.missing_updates
 
-    def _begin_catch_up(self, wait: _Wait, now_ns: int) -> None:
-        plan, compare = self._log.plan, self.compare_replicas
-        can_compare = can_pause_load(plan) and plan.promises != READ_AFTER_WRITE
-        if not (wait.demand.checks_nodes and compare and can_compare) or self._log.expected.replays_operations:
+    def _begin_next_part(self, wait: _Wait, now_ns: int) -> None:
+        plan, compare, nodes = self._log.plan, self.compare_replicas, wait.demand.nodes
+        can_pause = can_pause_load(plan) and not self._log.expected.replays_operations
+        if not wait.demand.checks_nodes or wait.has_read:
             self._end(now_ns, is_met=True)
-            return
-        groups = [[node for node in role.nodes if node in wait.demand.nodes] for role in plan.topology.roles]
-        self.load.is_quiet = True
-        wait.catch_up = CatchUp([compare(nodes) for nodes in groups if len(nodes) > 1], self.now_ns)
+        elif compare and can_pause and plan.promises != READ_AFTER_WRITE and not wait.has_compared:
+            groups = [[node for node in role.nodes if node in nodes] for role in plan.topology.roles]
+            self.load.is_quiet = True
+            wait.catch_up = CatchUp([compare(group) for group in groups if len(group) > 1], self.now_ns)
+        else:
+            wait.has_read = True
+            self.load.demand_reads(nodes, list(filter(self._slumps.has_served_reads, nodes)), now_ns)
+            self._restart(wait, now_ns)
 
     def _end_catch_up(self, wait: _Wait, catch_up: CatchUp, now_ns: int) -> None:
         """A replica may depend on a node that is out, unless the adapter promises otherwise."""
         log, finding = self._log, catch_up.finding
-        if finding and find_stake(log, self._slumps)[0] in {Stake.PROMISE, Stake.RECOVERY}:
+        if finding is None:
+            if not catch_up.is_complete:
+                self._add_caveat(NOT_COMPARED)
+            wait.catch_up, wait.has_compared, self.load.is_quiet = None, True, self._is_fault_quiet
+            return
+        if find_stake(log, self._slumps)[0] in {Stake.PROMISE, Stake.RECOVERY}:
             log.findings.append(finding)
             if finding.part == LAG:
                 record_vain_wait(log, LAG_SYMPTOM, now_ns - wait.start_ns)
             log.ending.missed_demand = KEPT_DIFFERING
-        self._end(now_ns, is_met=finding is None)
+        self._end(now_ns, is_met=False)
 
     def _review(self, wait: _Wait, now_ns: int) -> None:
         """Decides whether to go on waiting."""
@@ -229,9 +242,15 @@ class Demands:
         """Until its first update, a new leader may refuse reads, and leave earlier entries uncommitted."""
         if wait.catch_up:
             wait.catch_up.stop()
+            if wait.catch_up.has_difference:
+                self._add_caveat(PROBED_LAG if self._log.plan.has_leader else f"{PROBED_LAG}; {ADVICE_LEADER}")
         wait.has_probed, wait.catch_up = True, None
         self.load.demand_updates(wait.demand.nodes, self._has_updates, now_ns)
         self._restart(wait, now_ns)
+
+    def _add_caveat(self, text: str) -> None:
+        if text not in self._log.caveats:
+            self._log.caveats.append(text)
 
     def _announce(self, wait: _Wait, awaited: str) -> None:
         if not wait.is_announced and self._wait:

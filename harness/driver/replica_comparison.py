@@ -75,7 +75,7 @@ class ReplicaComparison:
         self._nodes, self._read_replica, self._used_keys = nodes, read_replica, used_keys
         self._start_ns, self._recovery_ns = start_ns, recovery_ns
         self._lag_timeout_ns, self._read_history = lag_timeout_ns, read_history
-        self._differences: Differences = {}
+        self.differences: Differences = {}
         self._lag: Lag | None = None  # It is looked for once the differences have lasted for `recovery_ns`.
         self.longest_lag_ns = 0  # for how long such a lag has stood still
         self._stable_since_ns = start_ns
@@ -94,8 +94,8 @@ class ReplicaComparison:
             return
         if self._is_differing_replica_unreadable(states, now_ns):
             return
-        if differences != self._differences:
-            self._differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
+        if differences != self.differences:
+            self.differences, self._stable_since_ns, self._stable_rounds = differences, now_ns, 0
             self._lag = None
         self._stable_rounds += 1
         stable_ns = now_ns - self._stable_since_ns
@@ -117,10 +117,10 @@ class ReplicaComparison:
         if self._lag and stable_ns < self._lag_timeout_ns and not (self._is_lag_known and self._lag.is_shown):
             self.longest_lag_ns = max(self.longest_lag_ns, stable_ns)
             return
-        finding = _divergence_finding(self._differences, self._stable_since_ns, stable_ns, self._circumstance)
+        finding = _divergence_finding(self.differences, self._stable_since_ns, stable_ns, self._circumstance)
         self.finding = _add_lag(finding, self._lag) if self._lag else finding
         self.is_complete = True
-        self.summary = f"the replicas differ in {format_count(len(self._differences), 'key')}"
+        self.summary = f"the replicas differ in {format_count(len(self.differences), 'key')}"
 
     def _is_differing_replica_unreadable(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
         """Returns whether to postpone the comparison, because a replica that had different data is now unreadable.
@@ -128,7 +128,7 @@ class ReplicaComparison:
         Without that replica, the others might agree, and the difference would wrongly seem to be gone. The comparison
         waits for the replica no longer than the store's recovery timeout.
         """
-        compared = {node for values in self._differences.values() for node in values}
+        compared = {node for values in self.differences.values() for node in values}
         if compared <= states.keys():
             self._all_read_ns = now_ns
         return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns

@@ -13,11 +13,14 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+import tempfile
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
+from splitbrain.checker import rules
 from splitbrain.checker.history import OK, EventPairer
+from splitbrain.harness.diagnosis.failure import may_turn_out_as
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_checker import evaluate_response_invariant
 from splitbrain.workloads.invariant_evaluation import InvariantError
@@ -28,21 +31,32 @@ NO_IDLE_TIMEOUT_SECONDS = "1e9"
 
 
 class StreamingChecks:
-    """Runs one checker process for each workload. The checkers never outlive the harness."""
+    """Runs one checker process for each workload. The checkers never outlive the harness.
 
-    def __init__(self, history: Path, workloads: Iterable[str]) -> None:
+    An anomaly that may get one of the `marked` signatures does not count, and ends the check of its workload.
+    """
+
+    def __init__(self, history: Path, workloads: Iterable[str], marked: Collection[str] = ()) -> None:
+        self._marked = marked
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._outputs: dict[str, IO[bytes]] = {}  # that have not been read
         self._invariant_monitors: list[InvariantMonitor] = []
+        self._has_violation = False
         for workload in workloads:
-            if declaration := WORKLOADS[workload].invariants:
+            if not (declaration := WORKLOADS[workload].invariants):
+                self._outputs[workload] = output = tempfile.TemporaryFile()  # noqa: SIM115 - until `close`
+                self._processes[workload] = _start_checker_process(history, workload, output)
+            elif not self._may_be_marked(rules.BROKEN_INVARIANT):
                 self._invariant_monitors.append(InvariantMonitor(history, declaration))
-            else:
-                self._processes[workload] = _start_checker_process(history, workload)
 
     def has_found_violation(self) -> bool:
-        if any(monitor.has_found_violation() for monitor in self._invariant_monitors):
-            return True
-        return any(process.poll() == VIOLATION_EXIT_CODE for process in self._processes.values())
+        for workload in [each for each in self._outputs if self._processes[each].poll() == VIOLATION_EXIT_CODE]:
+            with self._outputs.pop(workload) as output:
+                self._has_violation |= not (self._marked and self._may_be_marked(_read_rule(output)))
+        return self._has_violation or any(monitor.has_found_violation() for monitor in self._invariant_monitors)
+
+    def _may_be_marked(self, rule: str) -> bool:
+        return any(not rule or may_turn_out_as(rule, signature) for signature in self._marked)
 
     def workloads_with_dead_checker(self) -> list[str]:
         """Returns the workloads whose checker process has exited without finding a violation."""
@@ -58,6 +72,8 @@ class StreamingChecks:
         for process in self._processes.values():
             process.kill()
             process.wait()
+        for output in self._outputs.values():
+            output.close()
         return unchecked_workloads
 
 
@@ -91,9 +107,17 @@ class InvariantMonitor:
         return [json.loads(line) for line in lines]
 
 
-def _start_checker_process(history: Path, workload: str) -> subprocess.Popen[bytes]:
+def _read_rule(output: IO[bytes]) -> str:
+    output.seek(0)
+    try:
+        return json.load(output).get("rule") or ""
+    except ValueError:  # Python exits with the same status after an exception.
+        return ""
+
+
+def _start_checker_process(history: Path, workload: str, output: IO[bytes]) -> subprocess.Popen[bytes]:
     command = [sys.executable, "-P", "-m", "splitbrain.checker", str(history)]
-    command += ["--follow", "--idle", NO_IDLE_TIMEOUT_SECONDS, "--parent", str(os.getpid())]
+    command += ["--json", "--follow", "--idle", NO_IDLE_TIMEOUT_SECONDS, "--parent", str(os.getpid())]
     command += ["--workload", workload, "--model", WORKLOADS[workload].model]
     command += _model_options_to_argv(WORKLOADS[workload].options)
     if shutil.which("nice"):
@@ -103,7 +127,7 @@ def _start_checker_process(history: Path, workload: str) -> subprocess.Popen[byt
         command,
         env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},  # Otherwise numpy would start idle threads that spin.
         stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
+        stdout=output,
         stderr=subprocess.DEVNULL,
         start_new_session=True,  # Ctrl-C must reach only the harness, which then kills the checker.
     )

@@ -220,6 +220,7 @@ class Expectations(msgspec.Struct):
     replays_operations: bool = False
     standstill_errors: tuple[str, ...] = ()  # the symptoms of known waits; see `harness/driver/known_waits.py`
     stops_at_anomaly: bool = False  # as with `--stop-at-violation`, but by the choice of a search
+    marked_signatures: tuple[str, ...] = ()  # at which a search does not stop
 
 
 class Ending(msgspec.Struct):

@@ -158,7 +158,7 @@ def run_scenario_on_cluster(
             loop.before_load = partial(_prepare_for_load, scenario, session, folder)
             loop.may_add_faults = search_history is not None
             if plan.stop_at_violation or log.expected.stops_at_anomaly:
-                streaming_checks = _start_streaming_checks(plan, folder)
+                streaming_checks = _start_streaming_checks(plan, folder, log.expected.marked_signatures)
                 loop.has_found_violation = streaming_checks.has_found_violation
             session.run_test(loop)
     except KeyboardInterrupt:
@@ -295,14 +295,14 @@ def _drop_unsupported_chaos_faults(
         log.add_infrastructure_error("none of the faults of this run works here")
 
 
-def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
+def _start_streaming_checks(plan: Plan, folder: RunFolder, marked: tuple[str, ...]) -> StreamingChecks:
     # While the run is in progress, check only the guarantees that must hold at all times, such as linearizability.
     # Under weaker consistency, a stale read may be legal during faults, so it is no reason to stop the run.
     always_required = {LINEARIZABLE, INVARIANTS_HOLD, *list_model_guarantees()}
     workloads = [
         name for name in plan.workloads if get_required_consistency_model(name, plan.promises) in always_required
     ]
-    return StreamingChecks(folder.path / "history.jsonl", workloads)
+    return StreamingChecks(folder.path / "history.jsonl", workloads, () if plan.stop_at_violation else marked)
 
 
 def _prepare_for_load(scenario: Scenario, session: ClusterSession, folder: RunFolder) -> None:

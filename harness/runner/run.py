@@ -89,7 +89,7 @@ def run_plan(
     mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs. Without
     it, the faults depend only on the seed. `earlier_results` are those of the same series. A campaign instead passes
     its violations so far (`expected`), its known waits, and whether the run is its configuration's first.
-    With `stops_at_anomaly`, a run of chaos on real nodes ends once its history is invalid.
+    With `stops_at_anomaly`, a run of chaos on real nodes ends at its first anomaly, unless that may be `known`.
 
     Raises:
         UsageError: The spec is invalid, or its build does not exist.
@@ -133,6 +133,7 @@ def run_plan(
         is_hurried=is_hurried,
         standstill_errors=(*standstill_errors, *list_standstill_errors(observations, known)),
         stops_at_anomaly=stops_at_anomaly and plan.varies_settings,
+        known=known,
     )
 
 
@@ -149,6 +150,7 @@ def run_scenario(
     is_hurried: bool = False,
     standstill_errors: tuple[str, ...] = (),
     stops_at_anomaly: bool = False,
+    known: Sequence[Failure] = (),
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
@@ -168,6 +170,7 @@ def run_scenario(
     log = _create_run_log(scenario, adapter, search_history, expected)
     log.expected.is_hurried, log.expected.standstill_errors = is_hurried, standstill_errors
     log.expected.stops_at_anomaly = stops_at_anomaly
+    log.expected.marked_signatures = tuple(failure.signature for failure in known)
     metadata = collect_run_metadata(scenario, adapter, argv, command or format_run_command(plan))
     metadata["trial"] = check_adapter(adapter, log, progress)
     folder = _create_run_folder(plan, progress)

@@ -53,10 +53,7 @@ def _is_proved_or_marked(failure: Failure, marks: Iterable[Failure]) -> bool:
     return failure.signature.startswith(WAITED_FOR) and (is_marked or not failure.is_unexplained)
 
 
-def should_stop_at_anomaly(observations: Iterable[Observation | None], known: Iterable[Failure]) -> bool:
-    """An anomaly gets its name only after the load, so with any mark of one, no run could tell that it is new."""
-    if any(parse_signature(mark.signature).rule not in STORE_CHECKS for mark in known):
-        return False
+def should_stop_at_anomaly(observations: Iterable[Observation | None]) -> bool:
     short_runs = 0
     for run in filter(None, observations):
         has_anomaly = any(parse_signature(each.failure.signature).rule not in STORE_CHECKS for each in run.sightings)

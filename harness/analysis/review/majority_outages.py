@@ -30,6 +30,7 @@ OUTAGE_PREFIX = "outage: "
 NOT_JUDGED = "not-judged"
 PROMISE = "`survives_minority_loss`"
 ADVICE_PROMISE = f"set {PROMISE} in the adapter, to True if the store should serve then, or else to False"
+HELD_TO_THE_END = "but the clients were waiting for earlier requests; a shorter timeout lets them ask again"
 MIN_BRIEF_OUTAGE_NS = 1.5 * SECOND  # times `time_scale`; a failover takes less
 
 
@@ -40,22 +41,24 @@ def describe_excused_outage(outage: Lowered) -> str:
 
 
 def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]:
-    """Yields a caveat for the longest pause that only the end of its fault has ended, within the recovery timeout."""
+    """Yields a caveat for the longest pause that only the end of its fault has ended, before it proved an outage."""
     limit_ns = MIN_BRIEF_OUTAGE_NS * log.time_scale
     pauses = [
         (served.find_longest_pause(each), each) for each in served.periods if each.end_ns - each.start_ns > limit_ns
     ]
     brief = [
-        (pause.length_ns, period)
+        (pause, period)
         for pause, period in pauses
-        if not pause.has_ended and pause.length_ns > limit_ns and 0 < pause.failing_ns <= log.max_outage_ns
+        if not pause.has_ended and pause.length_ns > limit_ns and pause.unserved_ns <= log.max_outage_ns
+        if pause.unserved_ns or pause.held
     ]
     if brief:
-        length_ns, period = max(brief, key=lambda each: each[0])
+        pause, period = max(brief, key=lambda each: each[0].length_ns)
         advice = f"; {ADVICE_PROMISE}" if period.is_clean and log.expected.survives_minority_loss is None else ""
+        reason = HELD_TO_THE_END if pause.held else "which ended before the recovery timeout"
         yield (
-            f"not judged: although a majority was up and connected, no update succeeded for {length_ns / SECOND:.1f} s"
-            f" while {period.describe()}, which ended before the recovery timeout{advice}"
+            f"not judged: although a majority was up and connected, no update succeeded for"
+            f" {pause.length_ns / SECOND:.1f} s while {period.describe()}, {reason}{advice}"
         )
 
 

@@ -180,6 +180,6 @@ def sign_exit(log: RunLog, judged: JudgedExit, evidence: str) -> Finding:
     if not judged.assertion and judged.ends_run and not log.capabilities.host_can_kill_nodes:
         return replace(finding, part="")  # A simulated node has no output to be named after.
     finding = replace(finding, signature_in_1_2=compute_finding_signature(sign(judged.crash.as_in_1_2())))
-    if judged.crash.gist_in_1_3:
+    if judged.crash != judged.crash.as_in_1_3():
         finding = replace(finding, signature_in_1_3=compute_finding_signature(sign(judged.crash.as_in_1_3())))
     return add_crash_details(add_released_exit_names(finding, judged.fields, checks), judged.crash)

@@ -90,7 +90,7 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
     ]
     chosen = min(suspects, key=lambda each: each.crash.source, default=None)
     crash = doubt_relayed_error(chosen.crash) if chosen else Crash(source=Source.NOWHERE)
-    crash = replace(crash, kind=classify_crash(crash, fields))
+    crash = replace(crash, kind=classify_crash(crash, fields)).add_number()
     if exit_signal and not crash.stack:
         crash = _add_final_stack(crash, [lines for lines, is_fresh in streams if is_fresh])
     crash = locate_crash(crash, fields)

@@ -83,7 +83,9 @@ def scan_log(path: Path, start: int, end: int, extra_patterns: Sequence[str] = (
             for part in iter_kept_parts(content):
                 first, last = max(part.start, start - part.shift), min(part.end, end - part.shift)
                 for error in find_log_errors(content, first, max(first, last), extra_patterns, with_plain=True):
-                    yield msgspec.structs.replace(error, offset=error.offset + part.shift)
+                    yield msgspec.structs.replace(
+                        error, offset=error.offset + part.shift, crash=error.crash.add_number()
+                    )
 
 
 def find_log_errors(

@@ -7,9 +7,13 @@ gist. The site `at PLACE` only tells some crashes apart: it is a file, an offset
 
 from __future__ import annotations
 
+import re
 from enum import IntEnum, StrEnum
 
 import msgspec
+
+# Only its number tells one such assertion from all others, as in MongoDB.
+NUMBERED_ASSERTION = re.compile(r'(?i:fatal assertion)(?:[ :#]+|.*?"msgid": ?)(\d+)')
 
 
 class CrashKind(StrEnum):
@@ -69,6 +73,7 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     kind: CrashKind = CrashKind.DELIBERATE_EXIT
     message: str = ""
     gist: tuple[str, ...] = ()  # It has two parts if a heading or a wrapping error precedes the reason.
+    number: str = ""  # that identifies its assertion
     compared: tuple[str, ...] = ()  # the lines with the values of a failed comparison, such as "left: 4"
     stack: tuple[Frame, ...] = ()  # innermost first
     clues: Clues = Clues()  # until the site is chosen
@@ -85,10 +90,14 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def as_in_1_2(self) -> Crash:
         site = self.site if self.site_in_1_2 is None else self.site_in_1_2
-        return msgspec.structs.replace(self, site=site, gist=self.gist_in_1_2 or self.gist_in_1_3 or self.gist)
+        return msgspec.structs.replace(self, site=site, gist=self.gist_in_1_2 or self.as_in_1_3().gist, number="")
 
     def as_in_1_3(self) -> Crash:
-        return msgspec.structs.replace(self, gist=self.gist_in_1_3 or self.gist)
+        return msgspec.structs.replace(self, gist=self.gist_in_1_3 or self.gist, number="")
+
+    def add_number(self) -> Crash:
+        found = NUMBERED_ASSERTION.search(self.message)
+        return msgspec.structs.replace(self, number=found[1]) if found else self
 
     @property
     def location(self) -> str:

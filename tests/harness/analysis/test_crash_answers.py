@@ -307,6 +307,24 @@ def test_exit_is_named_by_its_last_error_and_its_earlier_mark_still_covers_it(ru
     assert (mark.match(after_noise, "kv"), mark.match(alone, "kv")) == (Match.SAME, Match.DIFFERENT)
 
 
+@pytest.mark.parametrize("exits", [True, False])
+@pytest.mark.parametrize(
+    "line",
+    ['{"s":"F","id":23089,"msg":"Fatal assertion","attr":{"msgid":N}}', "12:00 FATAL Fatal assertion N at a.cpp 5"],
+)
+def test_mark_of_a_numbered_assertion_covers_no_other_unless_it_is_an_earlier_one(run, line, exits):
+    for node, number in ("n1", "50853"), ("n2", "40507"):
+        text = line.replace("N", number) + "\n"
+        if exits:
+            run.exit_node(node, 4, text, crashed=True, code=-6)
+        else:
+            run.write_output(node, 4, text)
+    first, second = map(identify, run.analyze_findings())
+    new, earlier = (KnownFailure(name, format=MarkFormat.OWN_FRAMES) for name in first.all_signatures[:2])
+    assert [new.match(each, "kv") for each in (first, second)] == [Match.SAME, Match.DIFFERENT]
+    assert [earlier.match(each, "kv") for each in (first, second)] == [Match.SAME, Match.SAME]
+
+
 def test_flood_of_ignored_panics_hides_no_other_in_the_same_file(run):
     flood = "thread 'flush' panicked at src/status.rs:12:5:\ncalled `Option::unwrap()` on a `None` value\n"
     run.write_output("n1", 4, flood * 1200 + RUST_ASSERTION + flood * 10)

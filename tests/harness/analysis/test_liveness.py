@@ -41,7 +41,7 @@ NODES = ("n1", "n2", "n3")
 HEAL_SECONDS = 4
 TIMEOUT_SECONDS = 2
 RUN_SECONDS = 6
-DEAD_CLUSTER = "liveness/reads/internal error"
+DEAD_CLUSTER = "liveness/reads/all/internal error"
 
 
 def kill(start_seconds, end_seconds, number=1):
@@ -59,6 +59,7 @@ class Store(FakeCluster):
     def __init__(self, misbehave, port_seconds=0, exits=()):
         super().__init__(NODES)
         self.misbehave, self.port_seconds, self.lists = misbehave, port_seconds, {}
+        self.hold = lambda _request, _seconds: 0  # for how many seconds an answer is late
         for node, seconds in exits:
             fields = {"code": 1, "crashed": True, "starts_again": True, "last_lines": ["FATAL harmless"]}
             self._schedule_report(
@@ -72,7 +73,8 @@ class Store(FakeCluster):
             attempts.append(self.misbehave(request, node, self.now() / SECOND) or self.serve(request, node))
             if attempts[-1].status or attempts[-1].sent:
                 break
-        self._schedule_report(LATENCY_NS, Completion(request.worker, request.op, tuple(attempts)))
+        held_ns = round(self.hold(request, self.now() / SECOND) * SECOND)
+        self._schedule_report(LATENCY_NS + held_ns, Completion(request.worker, request.op, tuple(attempts)))
 
     def serve(self, request, node):
         if request.f != "transact":
@@ -163,6 +165,35 @@ def test_correct_store_passes_without_further_load():
 @pytest.mark.parametrize("share", [0.8, 0.5, 0.35])
 def test_updates_that_fail_more_often_for_good_are_a_violation(share):
     assert judge(fail_share(share)) == "violation liveness/operation/write"
+
+
+def hang(start, end):
+    store = Store(lambda *_: None)
+    store.hold = lambda _, seconds: end - seconds if start <= seconds < end else 0
+    return store
+
+
+@pytest.mark.parametrize(
+    "start, end, outcome",
+    [(4.1, 9, "violation"), (4.1, 5.5, "pass"), (3.5, 9, "violation"), (3.1, 6.5, "pass")],
+    ids=["late", "in time", "since the fault", "backing off"],
+)
+def test_hang_counts_although_its_requests_succeed(start, end, outcome):
+    analysis = analyze_run(record(hang(start, end), seconds=14))
+    assert analysis.outcome == outcome
+    assert {compute_finding_signature(each) for each in analysis.findings if each.is_failure} <= {"liveness/slow"}
+
+
+def test_store_that_always_takes_long_does_not_hang():
+    store = Store(lambda *_: None)
+    store.hold = lambda _, seconds: 2.5 - seconds % 2.5
+    assert not any(each.is_failure for each in analyze_run(record(store, seconds=14)).findings)
+
+
+def test_one_slow_request_is_no_hang():
+    store, delays = Store(lambda *_: None), iter([5])
+    store.hold = lambda _, seconds: next(delays, 0) if seconds > HEAL_SECONDS else 0
+    assert analyze_run(record(store, seconds=14)).outcome == "pass"
 
 
 def test_slump_needs_no_fault():
@@ -721,13 +752,20 @@ def test_new_mark_of_a_dead_key_covers_no_dead_cluster_but_an_earlier_one_covers
         assert {earlier.match(each, "kv") for each in seen} == {Match.SAME}
 
 
+def test_new_mark_of_a_dead_cluster_covers_no_dead_node():
+    cluster = find_unread_failure(fail_share(1, unreachable, ("read", "write", "cas")))
+    mark = KnownFailure(cluster.signature, format=MarkFormat.CRASH_SITES)
+    node = find_unread_failure(fail_at_n2(error))
+    assert (mark.match(cluster, "kv"), mark.match(node, "kv")) == (Match.SAME, Match.DIFFERENT)
+
+
 @pytest.mark.parametrize("text, signature", [("timeout", ""), ("connect-failed", ""), ("no table 7", "/no table #")])
 def test_only_a_specific_error_of_the_clients_names_an_outage(text, signature):
     misbehave = fail_share(1, lambda node: error(node, text), ("read", "write", "cas"))
-    assert find_unread_failure(misbehave).signature == f"liveness/reads{signature}"
+    assert find_unread_failure(misbehave).signature == f"liveness/reads/all{signature}"
 
 
 def test_mix_of_errors_names_no_outage():
     kinds = "read", "write", "cas"
     misbehave = either(fail_share(0.6, lambda node: error(node, "no leader"), kinds), fail_share(1, kinds=kinds))
-    assert find_unread_failure(misbehave).signature == "liveness/reads"
+    assert find_unread_failure(misbehave).signature == "liveness/reads/all"

@@ -7,14 +7,14 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
-from tests.harness.analysis.test_liveness import Store, error, fail_share, kill, record
+from tests.harness.analysis.test_liveness import Store, error, fail_share, hang, kill, record
 
 UPDATES = ("write", "cas")
 OUTAGE = "liveness/outage/without-leader"
 
 
 def judge(misbehave, faults, *, promise, nodes=("n2",), roles=(), **expected):
-    store = Store(misbehave)
+    store = misbehave if isinstance(misbehave, Store) else Store(misbehave)
     store.kills_miss_leader_until_ns = 0 if len(faults) == 1 else 20 * SECOND
     log = record(store, faults, seconds=20)
     log.plan = replace(log.plan, roles=roles)
@@ -81,3 +81,23 @@ def test_node_of_the_majority_must_serve_reads():
         return error(node) if 3 <= seconds < 8 and node == "n3" and request.f == "read" else None
 
     assert judge(misbehave, (kill(3, 8),), promise=True)[0] == {"liveness/outage/reads": "violation"}
+
+
+def test_outage_of_everything_is_not_named_after_the_reads():
+    log = record(Store(fail_share(1, kinds=("read", *UPDATES), start=3, end=7)), (kill(3, 7),), seconds=12)
+    early = {each["op"] for each in log.history if each["type"] == "invoke" and 3 * SECOND <= each["t"] < 5.5 * SECOND}
+    log.history = [each for each in log.history if each["f"] == "read" or each["op"] not in early]
+    log.expected = replace(log.expected, survives_minority_loss=True)
+    names = [name for name in select_failures(analyze_run(log).findings) if name.startswith("liveness")]
+    assert [name.rpartition("-")[0] for name in names] == ["liveness/outage/without"]
+
+
+def test_hang_is_an_outage_although_its_requests_succeed():
+    assert judge(hang(3.1, 7), (kill(3, 8),), promise=True)[0] == {OUTAGE: "violation"}
+
+
+def test_requests_that_wait_for_the_end_of_the_fault_leave_a_caveat():
+    found, analysis = judge(hang(3.1, 8.1), (kill(3, 8),), promise=True)
+    assert not found
+    assert any("the clients were waiting for earlier requests" in caveat for caveat in analysis.caveats)
+    assert analysis.longest_pause_seconds == pytest.approx(4.9, abs=0.2)

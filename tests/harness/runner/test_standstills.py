@@ -13,7 +13,7 @@ from splitbrain.harness.cluster import OperationAttempt
 from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.failure import Failure, may_turn_out_as
 from splitbrain.harness.diagnosis.observation import Observation, Sighting, Standstill
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.runner import real_cluster_session, result_files
@@ -29,7 +29,7 @@ from splitbrain.harness.util.units import SECOND
 from tests.support.harness.fake_campaign import run_fake_campaign
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
-SIGNATURE = "liveness/reads/no leader in term #"
+SIGNATURE = "liveness/reads/all/no leader in term #"
 PROVEN, UNPROVEN = {SIGNATURE: "violation"}, {SIGNATURE: "inconclusive"}
 SLOW = {"liveness/slow": "inconclusive"}
 KNOWN = ["no leader in term #"]
@@ -147,18 +147,33 @@ SHORTENED = replace(observe("lost-update"), has_stopped_early=True)
 
 
 @pytest.mark.parametrize(
-    "observations, marks, stops",
+    "observations, stops",
     [
-        ([], ["exit"], True),
-        ([], ["stale-read"], False),
-        ([SHORTENED] * (SHORT_RUNS_PER_FULL_RUN - 1), [], True),
-        ([SHORTENED] * SHORT_RUNS_PER_FULL_RUN, [], False),
-        ([*[SHORTENED] * SHORT_RUNS_PER_FULL_RUN, observe("exit")], [], False),
-        ([*[SHORTENED] * SHORT_RUNS_PER_FULL_RUN, observe("lost-update")], [], True),
+        ([], True),
+        ([SHORTENED] * (SHORT_RUNS_PER_FULL_RUN - 1), True),
+        ([SHORTENED] * SHORT_RUNS_PER_FULL_RUN, False),
+        ([*[SHORTENED] * SHORT_RUNS_PER_FULL_RUN, observe("exit")], False),
+        ([*[SHORTENED] * SHORT_RUNS_PER_FULL_RUN, observe("lost-update")], True),
     ],
 )
-def test_runs_stop_at_an_unmarked_anomaly_except_every_tenth(observations, marks, stops):
-    assert should_stop_at_anomaly(observations, map(Failure, marks)) == stops
+def test_runs_stop_at_an_anomaly_except_every_tenth(observations, stops):
+    assert should_stop_at_anomaly(observations) == stops
+
+
+@pytest.mark.parametrize(
+    "rule, signature, expected",
+    [
+        ("stale-read", "stale-read/follower", True),
+        ("stale-read", "lost-update/after-crash", True),
+        ("stale-or-lost", "stale-read/leader", True),
+        ("lost", "lost-update", True),
+        ("lost-update", "stale-read/follower", False),
+        ("update-happened-twice", "lost-update", False),
+        ("stale-read", "exit", False),
+    ],
+)
+def test_only_a_related_mark_keeps_a_run_going(rule, signature, expected):
+    assert may_turn_out_as(rule, signature) == expected
 
 
 @pytest.mark.thorough

@@ -9,7 +9,9 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.driver.demands import NOT_COMPARED
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults.compound.simple_steps import parse_step
 from splitbrain.harness.outcome import Outcome
@@ -70,8 +72,19 @@ def test_missing_only_the_default_timeout_is_no_violation(leaderless):
 
 
 def test_node_that_has_missed_one_update_must_catch_up_without_another(tmp_path):
+    """A read goes through the log of this store, so it would end the lag too."""
     log = play(tmp_path, MISSED_UPDATE, "never-resends", adapter="StuckWithState")
     assert judge(log)[0] == {"replicas/lag": Outcome.VIOLATION}
+
+
+def test_check_of_unreadable_replicas_leaves_a_caveat(tmp_path):
+    log = play(tmp_path, ("write 1", "check"), "correct", adapter="StuckWithUnreadableState")
+    assert NOT_COMPARED in judge(log)[1]
+
+
+def test_run_that_a_missed_demand_has_ended_is_no_pass(leaderless):
+    log = replace(leaderless, expected=replace(leaderless.expected, survives_minority_loss=False))
+    assert analyze_run(log).outcome == Outcome.INCONCLUSIVE
 
 
 def test_correct_store_passes_and_states_its_failover(tmp_path):
@@ -105,10 +118,13 @@ def test_random_steps_are_stored_for_a_replay(tmp_path):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("stops", [True, False])
-def test_run_of_a_search_ends_at_its_first_anomaly(tmp_path, stops):
+@pytest.mark.parametrize(
+    "stops, marks, has_stopped",
+    [(True, [], True), (True, ["update-happened-twice"], True), (True, ["stale-read"], False), (False, [], False)],
+)
+def test_run_of_a_search_ends_at_its_first_unmarked_anomaly(tmp_path, stops, marks, has_stopped):
     plan = replace(
         PLAN, build="bug:follower-read-no-wait", seconds=20.0, rate=200.0, faults=("chaos",), out=str(tmp_path)
     )
-    result = run_plan(plan, SilentProgress(), report=False, stops_at_anomaly=stops)
-    assert (result.outcome, result.observation.has_stopped_early) == (Outcome.VIOLATION, stops)
+    result = run_plan(plan, SilentProgress(), report=False, stops_at_anomaly=stops, known=list(map(Failure, marks)))
+    assert (result.outcome, result.observation.has_stopped_early) == (Outcome.VIOLATION, has_stopped)

@@ -34,9 +34,9 @@ def broken(behaviour, faults, *signatures, outcome=VIOLATION, **options):
 # Each group has broken behaviours, and then their look-alikes.
 GROUPS = {
     "restarts": (
-        broken("hang-before-port", "kill:all", "liveness/reads"),
+        broken("hang-before-port", "kill:all", "liveness/reads/all"),
         broken("hang-before-port", "kill:n2", "liveness/reads/node", cluster="docker"),
-        broken("hang-after-port", "kill:all", "liveness/reads"),
+        broken("hang-after-port", "kill:all", "liveness/reads/all"),
         broken("hang-after-port", "kill:n2", "liveness/reads/node"),
         broken("slow-restart", "kill:all", "liveness/slow"),
         Case("slow-start", "kill:all"),
@@ -49,7 +49,7 @@ GROUPS = {
         Case("followers-refuse", "kill:leader"),
     ),
     "elections": (
-        broken("no-new-leader", "partition:isolate-leader", "liveness/reads/not the leader", cluster="docker"),
+        broken("no-new-leader", "partition:isolate-leader", "liveness/reads/all/not the leader", cluster="docker"),
         broken("read-only-leader", "kill:leader", "liveness/updates"),
         Case("slow-election", "partition:isolate-leader", cluster="docker"),
         Case("briefly-read-only-leader", "kill:leader"),
@@ -97,7 +97,7 @@ GROUPS = {
         broken("segfault-fails-fast", "none", "exit/signal 11*"),
         broken("undeclared-panic", "none", "exit/*applied index*"),
         broken("harmless-exit", "none", "exit/*metrics exporter*"),
-        broken("exit-then-outage", "none", "exit/*metrics exporter*", "liveness/reads/internal error"),
+        broken("exit-then-outage", "none", "exit/*metrics exporter*", "liveness/reads/all/internal error"),
         Case("exit-fails-fast", "none"),
         Case("declared-panic", "none"),
     ),

@@ -86,7 +86,7 @@ class Node(Raft):
     has_failed_over = has_caught_up = is_installing = False
     applied_at = elected_at = onset_at = started_at = 0.0
     chosen_key = None
-    given_up = {}  # noqa: RUF012 - by peer, the values at the last failure to reach it
+    given_up = {}  # noqa: RUF012 - by peer, the log's length at the last failure to reach it
 
     @property
     def has_served(self):
@@ -105,7 +105,7 @@ class Node(Raft):
 
     def _make_request(self, peer):
         request = super()._make_request(peer)
-        if shows("never-resends", when=self.is_leader and self.given_up.get(peer) == values):
+        if shows("never-resends", when=self.is_leader and self.given_up.get(peer) == len(self.log)):
             time.sleep(HEARTBEAT_SECONDS / 10)
             request["entries"] = []
         return request
@@ -200,7 +200,7 @@ def send(peer, message):
     try:
         return post(peer, "/raft", message, None if is_patient else 1)[1]
     except OSError:
-        node.given_up[peer] = dict(values)
+        node.given_up[peer] = len(node.log)
         raise
 
 

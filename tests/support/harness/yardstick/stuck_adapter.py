@@ -17,3 +17,8 @@ class Stuck(Yardstick):
 class StuckWithState(Stuck):
     def local_state(self, node):
         return http_request(node, "POST", "/state", {}).json
+
+
+class StuckWithUnreadableState(StuckWithState):
+    def local_state(self, node):
+        return http_request(node, "POST", "/state", {}).json if node.name != "n3" else None

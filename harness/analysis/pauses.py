@@ -1,0 +1,103 @@
+"""Finds the *pauses* in which requests were sent, and none succeeded.
+
+A failure shows only that the store did not serve when it was sent: the request may have been lost, and its client may
+have waited long after the store was back. A request that the store has *held* for a long time, and has then served,
+shows that for the whole time. So a hang is seen whether or not the clients' timeouts outlast it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from splitbrain.harness.analysis.service import Reply, find_most_frequent_error
+from splitbrain.harness.util.text import format_count
+
+MIN_REQUESTS = 3  # Clients with long timeouts send few requests.
+MIN_HELD_SHARE = 1 / 3  # of the recovery timeout
+
+
+class Pause(NamedTuple):
+    start_ns: int
+    end_ns: int
+    failures: Sequence[Reply]  # in the order of their invocations
+    has_ended: bool  # with a success, and not with its period
+    held: Sequence[Reply] = ()  # until its end; listed only if it has outlasted the recovery timeout
+
+    @property
+    def length_ns(self) -> int:
+        return self.end_ns - self.start_ns
+
+    @property
+    def unserved(self) -> tuple[int, int]:
+        """Returns the part in which the store is known not to have served.
+
+        Requests that were held until a fault was undone may have waited for a node that was out.
+        """
+        if self.has_ended and self.held and len(self.held) + len(self.failures) >= MIN_REQUESTS:
+            return self.start_ns, self.end_ns
+        if len(self.failures) >= MIN_REQUESTS:
+            return self.failures[0].invoked_ns, self.failures[-1].invoked_ns
+        return self.start_ns, self.start_ns
+
+    @property
+    def unserved_ns(self) -> int:
+        start_ns, end_ns = self.unserved
+        return end_ns - start_ns
+
+    def describe_requests(self) -> str:
+        if self.failures:
+            return f"the most frequent error: {find_most_frequent_error(self.failures)}"
+        return f"no request failed; the store held {format_count(len(self.held), 'request')}, and served them late"
+
+
+def iter_pauses(
+    requests: Iterable[Reply], all_kinds: Iterable[Reply], period: tuple[int, int], timeout_ns: int
+) -> Iterator[Pause]:
+    """Takes successes and failures that overlap the period. Yields at least one pause, which may be empty.
+
+    Clients that hang in a read send no update, so the held requests of `all_kinds` count beside those of `requests`.
+    """
+    inside = list(_select_inside(requests, *period))
+    list_witnesses = cache(lambda: list(_select_inside(all_kinds, *period)))
+    moments = [(each.invoked_ns, False, each) for each in inside]
+    moments += [(each.completed_ns, True, each) for each in inside if not each.error and each.completed_ns <= period[1]]
+    waiting: list[Reply] = []
+
+    def end_pause(end_ns: int, *, has_ended: bool) -> Pause:
+        start_ns = waiting[0].invoked_ns if waiting else end_ns
+        is_held = end_ns - start_ns > timeout_ns and _list_held(inside, end_ns, timeout_ns)
+        held = _list_held(list_witnesses(), end_ns, timeout_ns) if is_held else ()
+        return Pause(start_ns, end_ns, [each for each in waiting if each.error], has_ended, held)
+
+    for at_ns, is_success, request in sorted(moments, key=lambda moment: moment[:2]):
+        if not is_success:
+            waiting.append(request)
+        elif waiting:
+            yield end_pause(at_ns, has_ended=True)
+            waiting.clear()
+    yield end_pause(min(period[1], max((each.completed_ns for each in waiting), default=0)), has_ended=not waiting)
+
+
+def _select_inside(requests: Iterable[Reply], start_ns: int, end_ns: int) -> Iterator[Reply]:
+    """Another fault may have failed a request that reaches beyond the period.
+
+    TCP and most clients back off exponentially, so one that was sent before it may wait as long again.
+    """
+    for request in requests:
+        if request.error is not None:
+            if start_ns <= request.invoked_ns and request.completed_ns <= end_ns:
+                yield request
+        elif request.invoked_ns >= start_ns:
+            yield request
+        elif (resent_ns := 2 * start_ns - request.invoked_ns) < min(request.completed_ns, end_ns):
+            yield replace(request, invoked_ns=resent_ns)
+
+
+def _list_held(requests: Sequence[Reply], until_ns: int, timeout_ns: int) -> list[Reply]:
+    """A request with several attempts has spent its time on those that failed."""
+    served = [each for each in requests if each.error is None and len(each.attempts) < 2]
+    return [each for each in served if each.invoked_ns + MIN_HELD_SHARE * timeout_ns <= until_ns <= each.completed_ns]
