@@ -98,6 +98,8 @@ def _select_inside(requests: Iterable[Reply], start_ns: int, end_ns: int) -> Ite
 
 
 def _list_held(requests: Sequence[Reply], until_ns: int, timeout_ns: int) -> list[Reply]:
-    """A request with several attempts has spent its time on those that failed."""
-    served = [each for each in requests if each.error is None and len(each.attempts) < 2]
+    """An earlier attempt that has timed out may have been lost, and have taken most of the time."""
+    served = [
+        each for each in requests if each.error is None and not any(attempt.is_timeout for attempt in each.attempts)
+    ]
     return [each for each in served if each.invoked_ns + MIN_HELD_SHARE * timeout_ns <= until_ns <= each.completed_ns]

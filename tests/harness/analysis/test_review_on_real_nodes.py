@@ -76,6 +76,13 @@ def test_hang_is_found_with_many_clients_and_show_lists_its_parts(run_store, spl
     assert json.loads(Path(tmp_path, "results/latest/run.json").read_text())["lowered"]
 
 
+@pytest.mark.thorough
+def test_hang_is_found_although_no_request_times_out(run_store):
+    analysis = run_store("late answers", "--concurrency=12", "--time=16", kill_seconds=3)
+    assert (analysis.outcome, list_failures(analysis.findings)) == ("violation", ["liveness/slow"])
+    assert " hung for at least" in analysis.findings[0].lines[0]
+
+
 @pytest.fixture
 def tenth_of_a_core():
     version_1 = Path("/sys/fs/cgroup/cpu")

@@ -37,6 +37,8 @@ class Handler(BaseHTTPRequestHandler):
         if failure == "hang" and Path("starts").read_text() == "xx" and time.monotonic() < STARTED + 8:
             time.sleep(3)
             return
+        if failure == "late answers" and Path("starts").read_text() == "xx":
+            time.sleep(max(0, STARTED + 8 - time.monotonic()))
         with contextlib.closing(sqlite3.connect("../../shared.db", isolation_level=None)) as database:
             database.execute("pragma synchronous = off")
             database.execute("create table if not exists kv (key primary key, value)")
@@ -86,6 +88,10 @@ else:
         workloads = ("read-write",)
         recovery_timeout_seconds = 2
         time_scale = 1
+
+        @property
+        def client_timeout_seconds(self):
+            return 30 if self.settings["failure"] == "late answers" else 1
 
         def command(self, node, _nodes):
             failure = self.settings["failure"] if node.name == "n1" else ""
