@@ -24,6 +24,7 @@ from typer.exceptions import TyperException
 
 from splitbrain.checker.garbage_collection import pause_cycle_collector
 from splitbrain.checker.terminal_escaping import escape_unencodable_output, print_to_stderr
+from splitbrain.harness.commands.list_options import merge_list_options
 from splitbrain.harness.commands.plain_values import install_plain_conversion
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -199,6 +200,10 @@ class TidyHelpCommand(TyperCommand):
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_options_for_help(install_plain_conversion(super().get_params(ctx)))
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        options = [param for param in self.params if isinstance(param, TyperOption)]
+        return super().parse_args(ctx, merge_list_options(args, options))
 
 
 class TidyHelpGroup(TyperGroup):

@@ -55,8 +55,9 @@ def _describe_unjudged_slumps(log: RunLog, slumps: SlumpDetector) -> Iterator[st
         # The usual share may rest on too few requests for a slump to be beyond chance.
         if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
             yield (
-                f"not judged: {share.answered} of the last {share.total} {service.operations} were answered"
-                f"{f' at {service.node}' if service.node else ''}, after {slump.seen.answered} of {slump.seen.total}"
+                f"not judged: at the end of the load, {service.node or 'the store'} answered only {share.answered} of"
+                f" {share.total} {service.operations}; earlier it had answered"
+                f" {slump.seen.answered} of {slump.seen.total}"
             )
     for streak in slumps.list_stuck_keys():
         yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"

@@ -45,7 +45,7 @@ from splitbrain.harness.campaigns.experiments import (
     run_experiments_on_new_failures,
 )
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
-from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
+from splitbrain.harness.campaigns.job_dispatcher import MAX_FINAL_STEPS_SHARE, JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
 )
@@ -156,6 +156,9 @@ def _explain_failures(
     started = runs_ended if report.metadata.budget_seconds else time.monotonic()
     if bisections:
         seconds = budget_seconds - report.results.elapsed_seconds - (time.monotonic() - started)
+        if report.compared:  # They finish, however long that takes, and must not use up the bisections' share.
+            estimate = bisections.estimate_seconds(report.results, report.known)
+            seconds = max(seconds, min(estimate, MAX_FINAL_STEPS_SHARE * budget_seconds))
         wanted_seconds = (
             compute_reserved_seconds(report.results, report.known, budget_seconds) if with_experiments else 0
         )

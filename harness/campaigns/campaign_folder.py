@@ -58,6 +58,7 @@ def create_or_resume_campaign_folder(
     locks.enter_context(lock_folder(folder, wait=False))
     cells = expand_campaign(campaign, file, folder.name)
     working_tree = read_git_revision_and_dirty_flag()
+    regressions_file = (file.parent / campaign.regressions).absolute()
     metadata = CampaignMetadata(
         version=METADATA_VERSION,
         campaign=campaign.name,
@@ -71,6 +72,8 @@ def create_or_resume_campaign_folder(
         planned_jobs=sum(cell.job_count for cell in cells if not cell.unlimited),
         known_failures_file=known_failures_file,
         budget_seconds=budget_seconds,
+        regressions_file=format_path_as_valid_unicode(regressions_file) if campaign.regressions else "",
+        lacks_regressions_file=not regressions_file.exists(),
     )
     write_campaign_metadata(folder, metadata)
     _point_link_to_folder(link, folder, progress)

@@ -47,7 +47,7 @@ CAMPAIGN_INTERRUPTED_MESSAGE = (
 )
 RECENT_JOBS = 5
 COMPARISON_SECONDS = 600  # twelve pairs of runs of a slow store
-MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking, comparisons and bisections
+MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking and bisections; as much again for comparisons
 
 
 class JobDispatcher:
@@ -161,12 +161,13 @@ class JobDispatcher:
         reserved = self._estimate_next_run_seconds()
         if self._with_experiments:
             reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
-        comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
         shrink_seconds = estimate_shrink_seconds(results, self._marks, results.run_count)
-        reserved += min(comparison_seconds + shrink_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
+        reserved += min(shrink_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
         if self._bisections and budget_seconds and not self._lacks_least_runs():
             wanted_seconds = reserved + self._bisections.estimate_seconds(results, self._marks)
             reserved = max(reserved, min(wanted_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds))
+        comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
+        reserved += min(comparison_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
         return bool(
             (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)

@@ -42,6 +42,8 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     budget_seconds: float = msgspec.field(default=0.0, name="seconds")  # 0 means that there is no time budget.
     ended: bool = False
     splitbrain_version: str = ""  # Earlier releases did not record it.
+    regressions_file: str = ""  # absolute; empty if the campaign names none
+    lacks_regressions_file: bool = False  # when it began
 
     def describe_splitbrain(self) -> str:
         """Returns a text such as "1.0.0, revision 9f0248c7817d". An installed Splitbrain has no revision.

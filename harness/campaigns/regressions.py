@@ -12,8 +12,10 @@ from msgspec.structs import replace
 
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
-from splitbrain.harness.campaigns.progress_journal import read_campaign_metadata
+from splitbrain.harness.campaigns.history.nights import read_nights
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
 from splitbrain.harness.campaigns.recovery import read_stored_run
+from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -63,20 +65,29 @@ class _RegressionEntry(NamedTuple):
     comment: str
 
 
-def choose_regressions_file(run: Path) -> Path:
-    """Returns the default file in which a failed run is saved as a regression test.
+def choose_regressions_file(source: Path, results: Path) -> Path:
+    """Returns the file that the failure's campaign reads, or else one in `campaigns` or the working directory."""
+    metadata = read_campaign_metadata(source.parent)
+    if metadata is None and results.is_dir() and not (source / "run.json").is_file():
+        metadata = _find_campaign_of_scenario(source, results)
+    if metadata:
+        return Path(metadata.regressions_file or Path(metadata.known_failures_file).with_name(REGRESSIONS_FILE))
+    return Path("campaigns", REGRESSIONS_FILE) if Path("campaigns").is_dir() else Path(REGRESSIONS_FILE)
 
-    The file goes into the first of these folders that applies:
 
-    - the folder with the list of known failures, if the run was part of a campaign;
-    - the folder `campaigns`, if it exists;
-    - the working directory.
-    """
-    if metadata := read_campaign_metadata(run.parent):
-        return Path(metadata.known_failures_file).with_name(REGRESSIONS_FILE)
-    if Path("campaigns").is_dir():
-        return Path("campaigns", REGRESSIONS_FILE)
-    return Path(REGRESSIONS_FILE)
+def _find_campaign_of_scenario(source: Path, results: Path) -> CampaignMetadata | None:
+    """Returns the latest night that had its failure, or else the latest one that tested its store."""
+    scenario = load_run_or_scenario_to_replay(
+        Path(), str(source / SCENARIO_FILE if source.is_dir() else source)
+    ).scenario
+    prefix = Target.of(scenario.plan).prefix
+    nights, _ = read_nights(results)
+    nights.sort(key=lambda night: not any(prefix + scenario.signature in each.all_signatures for each in night.groups))
+    for metadata in filter(None, (read_campaign_metadata(results / night.folder) for night in nights)):
+        is_here = metadata.known_failures_file and Path(metadata.known_failures_file).parent.is_dir()
+        if is_here and any(Target.of(cell.plan).prefix == prefix for cell in metadata.cells):
+            return metadata
+    return None
 
 
 def save_failure_as_regression_test(source: Path, file: Path) -> str:

@@ -36,15 +36,15 @@ def keep_failure_as_regression_test(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="The campaign file to add the test to. Default: regressions.toml next to the file of the run's"
-            " campaign, otherwise in the folder `campaigns` if it exists, otherwise in the working directory.",
+            help="The campaign file to add the test to. Default: the one that the failure's campaign reads,"
+            " otherwise regressions.toml in the folder `campaigns` if it exists, otherwise in the working directory.",
         ),
     ] = None,
     results: ResultsOption = "results",
     json: JsonOption = False,
 ) -> None:
     source = Path(run) if _is_shrink_output(Path(run)) else find_run_folder(Path(results), run)
-    file = to or choose_regressions_file(source)
+    file = to or choose_regressions_file(source, Path(results))
     added_text = save_failure_as_regression_test(source, file)
     if json:
         print_json({"file": str(file), "added": added_text})

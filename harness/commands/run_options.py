@@ -55,7 +55,8 @@ ClusterOption = Annotated[
 NodesOption = Annotated[
     str,
     typer.Option(
-        metavar="N", help="Number of nodes. For a store with roles, the counts to change, such as app=3,cache=2."
+        metavar="N|ROLE=N,...",
+        help="Number of nodes. For a store with roles, the counts to change, such as app=3,cache=2.",
     ),
 ]
 NodeAddressesOption = Annotated[
@@ -71,8 +72,9 @@ OwnedHostsOption = Annotated[
 WorkloadOption = Annotated[
     str,
     typer.Option(
+        metavar="NAME,...",
         rich_help_panel="Load",
-        help="What the clients do: comma-separated names from `list workloads`, or FILE.py for your own workload.",
+        help="What the clients do: names from `list workloads`, or FILE.py for your own workload.",
     ),
 ]
 ConsistencyOption = Annotated[
@@ -115,8 +117,9 @@ SeedOption = Annotated[
 FaultsOption = Annotated[
     str,
     typer.Option(
+        metavar="NAME,...",
         rich_help_panel="Faults",
-        help="Comma-separated types or kinds from `list faults`; or chaos, which combines them; or none. A fault can be"
+        help="Types or kinds from `list faults`; or chaos, which combines them; or none. A fault can be"
         " aimed at a role or a node: kill:cache, pause:n2, partition:app/cache.",
     ),
 ]

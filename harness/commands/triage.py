@@ -140,6 +140,8 @@ def list_or_mark_campaign_failures(
             print_plain(f"to accept the new rate: {PROGRAM} triage {relative_to_cwd(folder)} --known {group.id}")
     new_groups = [group for group in groups if group.status == GroupStatus.NEW]
     if marker.has_changes:
+        for entry in (entry for position, entry in marker.entries.items() if position in marker.marked):
+            print_plain(f"marked as {entry.status}: {entry.signature}")
         print_plain(f"{format_count(len(marker.marked), 'mark')} written to {known_file}: commit it")
     elif marker.marked:
         print_plain(f"{known_file} has these marks already, and is unchanged")

@@ -55,12 +55,14 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
     # In a dependency cycle of transactions, this explains why the transaction must precede the next one.
     ordering_reason: str = msgspec.field(name="why", default="")
     conflicting: bool = False  # one of two responses, either of which may be the wrong one
-    # The client's number, if it differs from `process`. A client gets a new process after each unknown outcome.
+    # The client's number, if known. A client gets a new process after each unknown outcome.
     client: int | None = None
 
     @property
     def sender(self) -> str:
-        return f"process {self.process}" if self.client is None else f"client {self.client} as process {self.process}"
+        if self.client is None:
+            return f"process {self.process}"
+        return f"client {self.client}" + ("" if str(self.client) == self.process else f" as process {self.process}")
 
 
 class ContextFact(msgspec.Struct, frozen=True):
@@ -271,7 +273,7 @@ def _build_operation_row(operation: RecordedOperation, states: str, *, is_imposs
     return CounterexampleRow(
         index=operation.invocation.i,
         process=process,
-        client=worker if worker >= 0 and str(worker) != process else None,
+        client=worker if worker >= 0 else None,
         operation=format_request(operation, 90),
         result=_format_completion(operation),
         type=operation.type,

@@ -25,6 +25,7 @@ FAULT_COLUMNS = {
     "end": "Int64",  # The end is missing if the run ended while the fault was active.
     "took_effect": "bool",
     "healed": "bool",
+    "description": "str",
 }
 CHECK_COLUMNS = {"workload": "str", "verdict": "str", "explanation": "str", "seconds": "float64"}
 
@@ -67,6 +68,7 @@ class Run:
                 fault.end_ns,
                 fault.took_effect,
                 fault.has_recovered,
+                fault.display_name,
             )
             for fault in withdraw_failed_recoveries(self._files).faults
         ]

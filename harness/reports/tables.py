@@ -31,9 +31,9 @@ import pandas as pd
 
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.leader_history import find_latest_election
-from splitbrain.harness.reports.node_outages import list_downtimes
-from splitbrain.harness.reports.records import COMPLETION_TYPES, UPDATES, RecordedEvent, RecordedOperation
+from splitbrain.harness.reports.records import COMPLETION_TYPES, UPDATES, NodeInterval, RecordedEvent, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
+from splitbrain.harness.reports.steps.reader import list_fault_steps
 from splitbrain.harness.reports.text.operations import format_json, format_value_without_quotes
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -228,15 +228,12 @@ def _find_longest_write_gap(updates: list[RecordedOperation]) -> Iterator[_Write
 
 def _find_gaps_after_leader_kills(run: RunFiles, updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
     acknowledged = [update for update in updates if update.type == "ok"]
-    downtimes = list_downtimes(run)
+    steps = [step for step in list_fault_steps(run) if step.takes_nodes_down]
     for fault in run.faults:
         if fault.family != "kill":
             continue
-        kills = [
-            downtime
-            for downtime in downtimes
-            if downtime.node in fault.nodes and fault.overlaps_interval(downtime.start_ns, downtime.start_ns)
-        ]
+        own = (step for step in steps if step.fault_id == fault.id)
+        kills = [NodeInterval(node, step.start_ns, step.end_ns) for step in own for node in step.nodes]
         for kill in kills:
             role = run.role_of(kill.node)
             leader = find_latest_election(run, kill.start_ns - 1, role)

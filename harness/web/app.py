@@ -21,7 +21,8 @@ from starlette.responses import FileResponse, HTMLResponse, JSONResponse, Respon
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from splitbrain.harness.campaigns.compare.comparison_result import Comparison, render_comparison_page
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.compare.page import render_comparison_page
 from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import JSON_READ_ERRORS, format_path_as_valid_unicode

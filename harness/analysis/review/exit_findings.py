@@ -168,7 +168,7 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
     elif not stayed_down:
         headline = f"{node} exited unexpectedly" if facts.has_served else f"{node} exited while it was starting"
     elif is_failed_start or node in log.nodes.abandoned:
-        headline = f"{node} could not start again"
+        headline = f"{node} kept exiting after its restarts" if facts.has_served else f"{node} could not start again"
     else:
         headline = f"{node} exited unexpectedly, and did not serve at the end of the run"
     lines = [headline]

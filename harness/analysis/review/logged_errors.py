@@ -149,7 +149,7 @@ def _announces_exit(error: LogError) -> bool:
 def _is_ignored(error: LogError, logs: NodeLogs) -> bool:
     crash = error.crash
     texts = crash.message, crash.location, crash.as_in_1_2().location, find_logged_frame(error) or ""
-    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
+    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in (*texts, "\n".join(texts[:2])))
 
 
 def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:
@@ -263,6 +263,5 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
 
 def suggest_ignore_pattern(error: LogError) -> str:
     """Returns a regular expression that the user can add to the adapter's `log_ignore` to suppress this error."""
-    if error.crash.is_identified:
-        return replace_special_characters(error.crash.location)
-    return suggest_pattern(mask_secrets(error.crash.message))
+    message = suggest_pattern(mask_secrets(error.crash.message))
+    return rf"{message}.*\s{replace_special_characters(error.crash.location)}" if error.crash.is_identified else message

@@ -1,4 +1,4 @@
-"""Defines the result of a comparison of two builds, computes its statistics, and renders it as a table or a page.
+"""Defines the result of a comparison of two builds, computes its statistics, and lays it out as a table.
 
 The 95 % confidence level applies to all metrics together: the chance that any interval is wrong is at most 5 %.
 """
@@ -8,8 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
-from pathlib import Path
-from urllib.parse import quote
 
 import msgspec
 
@@ -19,7 +17,6 @@ from splitbrain.harness.campaigns.compare.violations import BuildFailures, Failu
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
 
@@ -38,10 +35,6 @@ SIGNIFICANCE_LEVEL = 0.01
 MIN_AVAILABILITY = 0.1
 AVAILABLE_RUNS = "runs that answer"  # Any limit covers their number too.
 MAX_BUILD_NAME_LENGTH = 40
-# The limits for the axis of the plot that shows the ratios between two builds. A factor of 10 means that the axis runs
-# from 1/10 to 10.
-MIN_PLOT_FACTOR = 1.25
-MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
 MAX_PRINTED_INTERVAL_FACTOR = 10.0
 BROKEN_GUARANTEE_BY_CHECK = {
@@ -92,6 +85,7 @@ class Comparison(msgspec.Struct, frozen=True):
     failures: list[FailureCount] = []
     lines: list[str] = []  # the parts of `message`: the headline, and then one fact each
     is_slowdown: bool = False  # The outcome is `violation` only because a limit is exceeded.
+    limits: dict[str, float] = {}  # by figure, such as 0.1 for `reads=10%`
 
     @property
     def headline(self) -> str:
@@ -264,16 +258,12 @@ def check_performance_limits(
 
 
 def check_ratio_against_limit(metric: ComparisonMetric, ratio: Estimate, limit: float) -> LimitStatus:
-    if ratio.low is None or ratio.high is None:
+    loss = metric.convert_to_loss(ratio)
+    if loss.low is None or loss.high is None:
         return LimitStatus.UNDECIDED
-    # `ratio` is the tested build's value divided by the baseline's. For latency, a higher ratio is worse. For
-    # throughput, a higher ratio is better, so the ratio is inverted. After that, higher always means worse.
-    best_case, worst_case = (1 / ratio.high, 1 / ratio.low) if metric.more_is_better else (ratio.low, ratio.high)
-    if best_case > 1 + limit:
+    if loss.low > limit:
         return LimitStatus.EXCEEDED
-    if worst_case <= 1 + limit:
-        return LimitStatus.KEPT
-    return LimitStatus.UNDECIDED
+    return LimitStatus.KEPT if loss.high <= limit else LimitStatus.UNDECIDED
 
 
 def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> list[tuple[str, ...]]:
@@ -318,40 +308,3 @@ def _format_estimate(estimate: Estimate | None, *, is_share: bool = False) -> st
     if is_vague(estimate) and not is_share:
         return f"{estimate.value:.4g}  (too few runs)"
     return f"{estimate.value:.4g}  [{estimate.low:.4g}, {estimate.high:.4g}]"
-
-
-def render_comparison_markdown(comparison: Comparison) -> str:
-    table = format_comparison_table(comparison)
-    return render_markdown_document("comparison.markdown", comparison=comparison, table=table)
-
-
-def render_comparison_page(comparison: Comparison, runs_url: str = "") -> str:
-    """Returns the comparison as an HTML page.
-
-    `runs_url` is the prefix under which `splitbrain serve` shows the runs' folders. By default, they are next to the
-    page.
-    """
-    plotted_rows = [row for row in comparison.rows if row.ratio and row.ratio.value]
-    bounds = [bound for row in plotted_rows if row.ratio for bound in (row.ratio.low, row.ratio.high) if bound]
-    log_range = max([math.log(MIN_PLOT_FACTOR), *(abs(math.log(bound)) for bound in bounds)])
-    log_range = min(log_range, math.log(MAX_PLOT_FACTOR))
-
-    def ratio_to_x_position(ratio: float) -> float:
-        """Maps a ratio to a logarithmic axis from 0 to 100, on which the ratio 1 is at 50."""
-        return 50 + 50 * max(-1.0, min(1.0, math.log(ratio) / log_range))
-
-    return render_html_page(
-        "comparison.html",
-        comparison.outcome,
-        ["serve.css"],
-        title=f"{comparison.a} and {comparison.b}",
-        comparison=comparison,
-        plotted_rows=plotted_rows,
-        x_position=ratio_to_x_position,
-        max_factor=math.exp(log_range),
-        more_is_worse={metric.name: not metric.more_is_better for metric in METRICS},
-        table=format_comparison_table(comparison),
-        format_estimate=_format_estimate,
-        served=bool(runs_url),
-        runs=[(run, f"{runs_url}{quote(Path(run.run).name)}/report.html") for run in comparison.runs],
-    )

@@ -14,6 +14,7 @@ from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.record.client_errors import CAS_REJECTIONS
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION
 from splitbrain.workloads.generator import READS
@@ -32,6 +33,14 @@ class ComparisonMetric(msgspec.Struct, frozen=True):
     unit: str
     more_is_better: bool = False
     json_name: str | None = None  # its earlier name, by which programs find its row in `--json`
+
+    def convert_to_loss(self, ratio: Estimate) -> Estimate:
+        """Returns how much worse B is than A, as limits count it: 0.25 for a throughput of four fifths."""
+        value, low, high = (
+            (1 / each if self.more_is_better else each) - 1 if each else None
+            for each in (ratio.value, ratio.low, ratio.high)
+        )
+        return Estimate(value, high, low) if self.more_is_better else Estimate(value, low, high)
 
 
 METRICS = (

@@ -35,10 +35,9 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     NewFailureFinder,
     PairedRuns,
     is_comparison_decided,
-    render_comparison_markdown,
-    render_comparison_page,
 )
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.page import render_comparison_markdown, render_comparison_page
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.campaigns.compare.violations import Excess
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool

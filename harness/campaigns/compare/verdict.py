@@ -93,6 +93,7 @@ def decide_build_comparison_verdict(
         failures=count_failures(a.failures, b.failures),
         lines=[headline, *details],
         is_slowdown=outcome == Outcome.VIOLATION and _judge_violations(pairs)[0] != Outcome.VIOLATION,
+        limits=dict(limits),
     )
 
 
@@ -122,8 +123,9 @@ def _decide_outcome_and_lines(
     figures = [
         *_describe_metric_differences(a, b, ratios, differing),
         *_describe_limit_statuses(limit_statuses, limits),
-        *_describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference),
     ]
+    if not limits or PRIMARY_METRIC in limits:  # Otherwise it would seem to be about the figure that has a limit.
+        figures += _describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference)
     if safety == Outcome.PASS and outcome != Outcome.PASS:  # Only a limit has decided.
         return outcome, list(filter(None, [about_limits, *figures, headline, *failures]))
     if outcome == Outcome.PASS:
@@ -140,7 +142,7 @@ def _judge_violations(pairs: PairedRuns) -> tuple[Outcome, str | None, list[str]
     if pairs.find_new_failures and b.violation_count:
         if new := _list_new_signatures(pairs, is_unexplained=False):
             return Outcome.VIOLATION, f"{b.name} has a new failure", [f"not marked as known: {', '.join(new)}"]
-        return Outcome.PASS, headline, [f"those of {b.name} are known"]
+        return Outcome.PASS, headline and f"{headline}, which is known", [f"the violations of {b.name} are known"]
     if excess.significant:
         return Outcome.VIOLATION, headline, []
     advice = "try more --seeds, or other --faults"

@@ -99,13 +99,8 @@ def trace_speed(latest: ComparedBuilds, nights: Sequence[CampaignSummary]) -> li
 
 
 def _make_speed_bar(metric: ComparisonMetric, began: str, compared: ComparedBuilds) -> Bar:
-    ratio = compared.ratios[metric.key]
-    value, low, high = (
-        None if not each else (1 / each if metric.more_is_better else each) - 1
-        for each in (ratio.value, ratio.low, ratio.high)
-    )
-    share = Estimate(value, high, low) if metric.more_is_better else Estimate(value, low, high)
-    text = f"{100 * (value or 0):+.0f} %"
+    share = metric.convert_to_loss(compared.ratios[metric.key])
+    text = f"{100 * (share.value or 0):+.0f} %"
     baseline = compared.baseline_identity.describe(compared.baseline)
     tooltip = f"{compared.identity.label or 'unknown build'}, on {began}: {text} against {baseline}"
     return Bar(_shorten(compared.identity, began), text, share, tooltip)

@@ -124,7 +124,10 @@ def list_untested(report: CampaignReport) -> list[str]:
     """Returns what a reader of a night without a new failure has to know was left out."""
     stores = _group_records_by_store(report)
     untried = [(store, line) for store, records in stores.items() for line in describe_untried_faults(records)]
+    metadata = report.metadata
+    missing = [f"no regression ran, since {metadata.regressions_file} does not exist"] * metadata.lacks_regressions_file
     return [
+        *missing,
         *(f"{line} (in {store})" if len(stores) > 1 else line for store, line in untried),
         *(f"not run: {line}" for line in report.not_run),
     ]

@@ -35,9 +35,11 @@ from splitbrain.harness.reports.causes.observations import (
     list_observations,
     summarize_end_state,
 )
+from splitbrain.harness.reports.causes.retries import find_retry
 from splitbrain.harness.reports.causes.suspects import Reach, Suspects, is_file_named, list_suspect_steps
 from splitbrain.harness.reports.causes.window import Window
 from splitbrain.harness.reports.counterexample import list_counterexample_operations
+from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.steps.reader import list_fault_steps
 from splitbrain.harness.reports.text.sentences import capitalize_sentence
@@ -55,7 +57,7 @@ class Story(msgspec.Struct, frozen=True):
     incident: Incident
     nodes: list[str]  # the nodes to look at, the most suspect first
     window: Window
-    opening: list[str]  # a sentence about the most suspect step, unless faults are known to play no part
+    opening: list[str]  # a retry that may be the cause, and the most suspect step unless faults play no part
     events: list[str]
     steps: list[FaultStep]  # those in the window, the most suspect first
     told_steps: list[FaultStep]  # those that the lines name
@@ -82,6 +84,8 @@ def tell_story(run: RunFiles) -> Story | None:
     if not run.imported_from and not suspects.needs_no_fault:
         opening = [f"{capitalize_sentence(_write_opening(incident, suspects, told, all_steps), run.nodes)}."]
         opening[:0] = _describe_earlier_violation(run, incident, told, all_steps)
+    if retry := find_retry(run, incident):
+        opening.insert(0, retry.describe(incident))
     further = _list_further_steps(incident, told or suspects.list_earlier()[:1], steps, all_steps)
     observations = list(list_observations(run, incident, window, told, all_steps))
     # The opening names the first step, but a series of steps would have a gap without it.
@@ -161,17 +165,23 @@ def _list_earlier_crashes_of_writer(
     """A crash can leave a node with another state than its peers', which shows only once another node leads."""
     if not (incident.update and incident.update.type == "ok" and incident.symptom is Symptom.WRONG_STATE):
         return
-    node = incident.writer
-    times_ns = [
-        step.start_ns for step in all_steps if step.takes_nodes_down and node in step.nodes and step not in told
-    ]
+    writer, start_ns = incident.writer, incident.update.start_ns
+    untold = [step for step in all_steps if step not in told]
+    if crashes := _describe_crashes(run, writer, untold, start_ns):
+        yield f"Before it acknowledged the update, {writer} {crashes}."
+    leader = find_latest_election(run, start_ns, run.role_of(writer))
+    if leader and leader.node != writer and (crashes := _describe_crashes(run, leader.node, untold, start_ns)):
+        yield f"{writer} may only have forwarded the update to the leader {leader.node}, which {crashes}."
+
+
+def _describe_crashes(run: RunFiles, node: str, steps: Sequence[FaultStep], until_ns: int) -> str | None:
+    times_ns = [step.start_ns for step in steps if step.takes_nodes_down and node in step.nodes]
     times_ns += [
         event["t"] for event in run.cluster_events if event.get("kind") in EXIT_EVENTS and event.get("node") == node
     ]
-    if times := [format_time(at_ns) for at_ns in sorted(times_ns) if 0 <= at_ns < incident.update.start_ns]:
-        count = f" {len(times)} times, last" if len(times) > MAX_TOLD_STEPS else ""
-        latest = join_with_and(times[-MAX_TOLD_STEPS:])
-        yield f"Before it acknowledged the update, {node} had gone down{count} at {latest}."
+    times = [format_time(at_ns) for at_ns in sorted(times_ns) if 0 <= at_ns < until_ns]
+    count = f" {len(times)} times, last" if len(times) > MAX_TOLD_STEPS else ""
+    return f"had gone down{count} at {join_with_and(times[-MAX_TOLD_STEPS:])}" if times else None
 
 
 def _describe_earlier_violation(

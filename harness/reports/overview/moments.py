@@ -17,6 +17,7 @@ from splitbrain.harness.nodes.output import quote_exit
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
 from splitbrain.harness.reports.causes.observations import list_own_exits, was_overtaken
+from splitbrain.harness.reports.causes.retries import find_retry
 from splitbrain.harness.reports.causes.story import Story
 from splitbrain.harness.reports.counterexample import (
     describe_list_difference,
@@ -136,6 +137,9 @@ def _iter_incident_moments(run: RunFiles, incident: Incident, responses: Sequenc
         response = describe_response(update, key, element, as_update=True)
         caption = "refused" if was_refused(update) else UPDATE_CAPTIONS.get(update.type, "")
         yield make_response_moment(response, MomentKind.UPDATE, caption)
+    if retry := find_retry(run, incident):
+        text = describe_response(retry.update, key, element, as_update=True).text
+        yield Moment(retry.update.start_ns, (retry.node,), MomentKind.RESPONSE, text, retry.outcome, retry.error)
     if incident.last_good:
         caption = "last good" if fate or not wrong else ""
         if fate and fate.earlier_wrong and (fate.earlier_wrong.return_time or 0) <= incident.last_good.last_event_ns:

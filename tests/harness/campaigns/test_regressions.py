@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.campaigns.regressions import choose_regressions_file, save_failure_as_regression_test
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import FakeRunner, run_nightly_campaign
 from tests.support.harness.run_file_edits import update_json_file
@@ -37,9 +37,9 @@ def test_passing_run_cannot_be_saved_as_a_regression(tmp_path: Path) -> None:
 
 def test_default_file_is_in_the_campaigns_folder_if_it_exists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    assert choose_regressions_file(Path("my_store-stale-read")) == Path("regressions.toml")
+    assert choose_regressions_file(Path("my_store-stale-read"), Path("results")) == Path("regressions.toml")
     Path("campaigns").mkdir()
-    assert choose_regressions_file(Path("my_store-stale-read")) == Path("campaigns/regressions.toml")
+    assert choose_regressions_file(Path("my_store-stale-read"), Path("results")) == Path("campaigns/regressions.toml")
 
 
 @pytest.mark.parametrize("option, expected", [("app=3,cache=2", "app=3,cache=2"), ("3", 3)])
@@ -83,3 +83,12 @@ def test_regression_keeps_the_schedule_version_of_its_run(tmp_path, is_earlier, 
     update_json_file(run / "run.json", plan=plan)
     save_failure_as_regression_test(run, tmp_path / "regressions.toml")
     assert read_campaign(tmp_path / "regressions.toml").matrix[0].schedule_version == version
+
+
+def test_shrunk_scenario_goes_where_its_campaign_reads_and_the_night_names_a_missing_file(tmp_path):
+    report = run_nightly_campaign(tmp_path, regressions="kept/all.toml")
+    (shrunk := tmp_path / "shrunk").mkdir()
+    (shrunk / "scenario.json").write_bytes(encode_scenario(generate_scenario(report.metadata.cells[0].plan)))
+    assert choose_regressions_file(shrunk, tmp_path / "results") == tmp_path / "kept/all.toml"
+    for page in ("index.html", "summary.md"):
+        assert "all.toml does not exist" in (report.folder / page).read_text()

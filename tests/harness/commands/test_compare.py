@@ -78,7 +78,7 @@ def test_long_build_names_are_not_truncated_on_a_narrow_terminal(
 def test_verdict_starts_with_a_short_line_followed_by_one_fact_per_line(capsys: pytest.CaptureFixture[str]) -> None:
     compare_command._print_comparison(compare_measured_runs(*make_runs_with_slowdown(1.2)))
     assert (
-        "\npass  Slower: p50 +20 %\n"
+        "\npass  Slower: p50 is between 17 % and 23 % slower\n"
         "    neither current nor bug:no-dedup had a violation\n"
         "    latency p50 is 1.2 times that of current [1.17, 1.23]\n"
     ) in capsys.readouterr().out

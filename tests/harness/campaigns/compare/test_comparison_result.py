@@ -10,10 +10,9 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.compare.comparison_result import (
     format_comparison_table,
     is_comparison_decided,
-    render_comparison_markdown,
-    render_comparison_page,
 )
 from splitbrain.harness.campaigns.compare.metrics import METRICS, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.page import render_comparison_markdown, render_comparison_page
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.config.plan import Plan
 from tests.support.harness.comparison_samples import (
@@ -63,8 +62,18 @@ def test_table_shows_dashes_for_a_run_without_measurements(tmp_path: Path) -> No
 
 def test_page_plots_every_metric_and_highlights_only_the_worse_one() -> None:
     page = render_comparison_page(compare_measured_runs(*make_runs_with_slowdown(1.2)))
-    assert page.count("<svg viewBox") == len(METRICS)
+    assert page.count("<svg role") == len(METRICS)
     assert page.count('class="worse"') == 1
+
+
+def test_page_draws_a_limit_beside_its_figure_and_its_notes_below() -> None:
+    comparison = compare_measured_runs(*make_runs_with_slowdown(1.2), p50=0.1)
+    page = render_comparison_page(comparison)
+    first_row = page.partition("<tbody>")[2].partition("</tr>")[0]
+    assert page.count('class="limit"') == first_row.count('class="limit"') == 1
+    assert "latency p50" in first_row
+    assert "+20 %" in first_row
+    assert page.index('class="limit"') < page.index(comparison.lines[1])
 
 
 @pytest.mark.parametrize("pairs, columns", [(2, 4), (7, 4), (8, 5)])

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.compare.comparison_result import format_comparison_table, render_comparison_page
+from splitbrain.harness.campaigns.compare.comparison_result import format_comparison_table
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
+from splitbrain.harness.campaigns.compare.page import render_comparison_page
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
@@ -70,7 +71,7 @@ class TestSafety:
     def test_page_has_a_short_headline_and_one_fact_on_each_line(self) -> None:
         comparison = compare_measured_runs([make_measured_run()], [make_measured_run(STALE)])
         page = render_comparison_page(comparison)
-        assert '"headline">only bug:no-dedup had stale-read/follower</p>' in page
+        assert "<span>only bug:no-dedup had stale-read/follower</span></h1>" in page
         assert "<li>stale-read/follower in 0 runs of A and 1 of B</li>" in page
         assert comparison.message in render_comparison_page(replace(comparison, lines=[]))  # of an earlier release
 
@@ -129,7 +130,7 @@ class TestMetrics:
     def test_slower_build_is_reported_but_passes(self) -> None:
         comparison = compare_measured_runs(*make_runs_with_slowdown(1.2))
         assert comparison.outcome == Outcome.PASS
-        assert (comparison.lines[0], comparison.verdict) == ("Slower: p50 +20 %", "pass")
+        assert (comparison.lines[0], comparison.verdict) == ("Slower: p50 is between 17 % and 23 % slower", "pass")
         assert "latency p50 is 1.2 times that of current [1.17, 1.23]; nothing else differs" in comparison.message
 
     def test_equal_builds_report_the_smallest_detectable_difference(self) -> None:
@@ -159,7 +160,7 @@ class TestMetrics:
 
     def test_too_few_pairs_report_the_measured_ratio_without_claiming_a_difference(self) -> None:
         message = compare_measured_runs(*make_runs_with_slowdown(3.4, 1), target_difference=0.05).message
-        assert message.startswith("Undecided: p50 may be 243 % slower: ")
+        assert message.startswith("Undecided: p50 was 243 % slower in too few runs: ")
         assert message.endswith("the median latency was 3.43 times that of A, but a verdict needs 8 pairs of runs")
 
     def test_interval_over_orders_of_magnitude_is_not_printed(self) -> None:
@@ -172,7 +173,7 @@ class TestMetrics:
         comparison = decide_build_comparison_verdict(
             replace(pair_up_runs(*make_runs_with_slowdown(1.2)), b=build), tmp_path, {}
         )
-        assert comparison.message.startswith("Slower: p50 +20 %: neither A nor B")
+        assert comparison.message.startswith("Slower: p50 is between 17 % and 23 % slower: neither A nor B")
         assert format_comparison_table(comparison)[0][2] == f"B: {build}"
 
     def test_message_lists_three_differences_starting_with_the_primary_metric(self) -> None:
@@ -193,8 +194,8 @@ class TestMetrics:
 
     def test_headline_distinguishes_significant_from_possible_differences(self) -> None:
         fast, slow = make_runs_with_slowdown(1.2)
-        assert compare_measured_runs(fast, slow).message.startswith("Slower: p50 +20 %: ")
-        assert compare_measured_runs(slow, fast).message.startswith("Faster: p50 -17 %: ")
+        assert compare_measured_runs(fast, slow).message.startswith("Slower: p50 is between 17 % and 23 % slower: ")
+        assert compare_measured_runs(slow, fast).message.startswith("Faster: p50 is between 15 % and 19 % faster: ")
         fast[0] = make_measured_run(STALE)
         assert " %, but bug:no-dedup may fail less often" in compare_measured_runs(fast, slow).message
 
@@ -254,18 +255,28 @@ class TestLimits:
             run.metrics["availability"] *= 0.8 + 0.001 * index
         comparison = compare_measured_runs(runs_a, runs_b, availability=0.1)
         assert comparison.outcome == Outcome.VIOLATION
-        assert comparison.lines[0] == "Worse: availability 24 % worse, limit 10 %"
+        assert comparison.lines[0] == "Worse: availability is between 24 % and 25 % worse; the limit is 10 %"
 
 
 class TestHeadline:
     @pytest.mark.parametrize(
         "slowdown, limits, verdict, headline",
         [
-            (1.41, {"p50": 0.1}, "failed", "Slower: p50 +41 %, limit 10 %"),
-            (1.21, {"p50": 0.2, "cpu": 0.1}, "inconclusive", "Undecided: p50 may be 21 % slower, limit 20 %"),
-            (1.05, {"p50": 0.2}, "pass", "Within the limit: p50 +5 %, limit 20 %"),
-            (1.41, {"cpu": 0.1}, "pass", "Within the limit: cpu +0 %, limit 10 %"),
-            (1.21, {}, "pass", "Slower: p50 +21 %"),
+            (1.41, {"p50": 0.1}, "failed", "Slower: p50 is between 38 % and 44 % slower; the limit is 10 %"),
+            (
+                1.21,
+                {"p50": 0.2, "cpu": 0.1},
+                "inconclusive",
+                "Undecided: p50 is between 18 % and 24 % slower; the limit is 20 %",
+            ),
+            (1.05, {"p50": 0.2}, "pass", "Within the limit: p50 is between 3 % and 7 % slower; the limit is 20 %"),
+            (
+                1.41,
+                {"cpu": 0.1},
+                "pass",
+                "Within the limit: cpu is between 3 % better and 3 % worse; the limit is 10 %",
+            ),
+            (1.21, {}, "pass", "Slower: p50 is between 18 % and 24 % slower"),
             (1.0, {}, "pass", "no difference shown in latency or throughput"),
         ],
     )
@@ -285,4 +296,4 @@ class TestHeadline:
         comparison = compare_measured_runs(runs_a, runs_b, p50=0.1)
         assert comparison.verdict == "violation"
         assert "stale-read" in comparison.lines[0]
-        assert comparison.lines[1] == "Slower: p50 +41 %, limit 10 %"
+        assert comparison.lines[1] == "Slower: p50 is between 38 % and 44 % slower; the limit is 10 %"

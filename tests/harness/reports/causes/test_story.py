@@ -680,3 +680,23 @@ def test_line_of_every_start_is_quoted_from_the_start_that_failed(load):
 def test_loss_lists_the_earlier_crashes_of_the_node_that_acknowledged(load, node, is_listed):
     lines = tell_story(load(LOST_WRITE, kill(node, 0.3), power_cut(2.5, n1=["wal"]))).lines
     assert ("Before it acknowledged the update, n1 had gone down at 0.300 s." in lines) == is_listed
+
+
+def test_loss_lists_the_earlier_crashes_of_a_leader_to_which_the_node_may_have_forwarded(load):
+    lines = tell_story(load(LOST_WRITE, kill("n3", 0.3), power_cut(2.5, n1=["wal"]), leaders=[(0.6, "n3")])).lines
+    assert "n1 may only have forwarded the update to the leader n3, which had gone down at 0.300 s." in lines
+
+
+@pytest.mark.parametrize("error, is_retry", [("timeout", True), ("not the leader", False)])
+def test_duplicate_begins_with_its_retry(load, error, is_retry):
+    run = load([(2.0, 4.0, "append", 1, 1, "n2"), (5.0, 5.01, "read", None, [1, 1], "n3")], model="append")
+    run.operations[0].completion.attempts = [{"node": "n1", "error": error}, {"node": "n2", "error": ""}]
+    overview = build_overview(run)
+    assert (overview.opening[0] == "The append 1 timed out at n1, and the client repeated it at n2.") == is_retry
+    assert any(moment.caption == "timed out" for moment in overview.picture.moments) == is_retry
+
+
+def test_loss_says_that_the_write_whose_value_came_back_was_retried(load):
+    run = load(LOST_WRITE)
+    run.operations[0].completion.attempts = [{"node": "n3", "error": "timeout"}, {"node": "n1", "error": ""}]
+    assert tell_story(run).opening[0].endswith("So that write may have taken effect twice.")
