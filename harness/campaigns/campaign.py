@@ -25,11 +25,14 @@ from msgspec.structs import replace
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
 from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
+from splitbrain.harness.adapters.preparation.git_builds import BuildError
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.bisection.night import NightBisections
 from splitbrain.harness.campaigns.bisection.slowdown_runner import make_comparison_plan
+from splitbrain.harness.campaigns.broken_builds import list_broken_builds
 from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.compare.paired_runs import (
     ComparisonSpec,
     compare_builds,
@@ -45,6 +48,7 @@ from splitbrain.harness.campaigns.experiments import (
     run_experiments_on_new_failures,
 )
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
+from splitbrain.harness.campaigns.history.nights import read_earlier_nights
 from splitbrain.harness.campaigns.job_dispatcher import MAX_FINAL_STEPS_SHARE, JobDispatcher
 from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
@@ -68,6 +72,7 @@ from splitbrain.harness.util.signals import is_terminating
 
 HASHED_PACKAGES = ("harness", "checker", "workloads")
 EXPERIMENTS_SHARE = 1 / 3  # of the time after the comparisons; they get more if the bisections end early
+NOT_BUILT = CodeUnderTest("not built")
 
 StoreKey = tuple[str, str, str, tuple[str, ...]]  # system, build, cluster and settings
 
@@ -96,13 +101,13 @@ def run_campaign(
     began = time.monotonic()
     _warn_about_referenced_files(campaign, file, progress)
     cells = expand_campaign(campaign, file, campaign.name)
-    # Comparisons between builds run at the end of the campaign. Validate their settings now, so that a mistake does not
-    # go unnoticed for hours.
-    for cell in cells:
+    stores = _inspect_stores(cells, progress)
+    built_cells = [cell for cell in cells if stores[_get_store_key(cell)] is not NOT_BUILT]
+    # Comparisons run at the end. A mistake in their settings must not go unnoticed for hours.
+    for cell in built_cells:
         if cell.against:
             validate_builds_and_make_run_plan(_build_comparison_spec(cell, out), progress)
-    stores = _inspect_stores(cells, progress)
-    _validate_cells(campaign.name, cells, stores)
+    _validate_cells(campaign.name, built_cells, stores)
     digest = _compute_campaign_digest(cells, stores)
     if any(cell.plan != hide_plan_secrets(cell.plan) for cell in cells):
         # The adapters are loaded now, and what looked like a secret is a declared choice.
@@ -117,14 +122,17 @@ def run_campaign(
             folder, metadata = create_or_resume_campaign_folder(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
-            bisections = None
+            bisections, commit_log = None, CommitLog(metadata.cells)
             if campaign.bisect:
-                bisections = NightBisections(folder, metadata, progress, max_jobs=max_jobs, has_workers=has_workers)
+                bisections = NightBisections(
+                    folder, metadata, commit_log, progress, max_jobs=max_jobs, has_workers=has_workers
+                )
             dispatcher = JobDispatcher(
                 campaign, folder, metadata, pool, progress, with_experiments=with_experiments, bisections=bisections
             )
             report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
             runs_ended = time.monotonic()
+            report = _add_commits(report, commit_log)
             if report.ended:
                 shrink_new_failures(report, progress)
                 report = _run_comparisons(report, progress)
@@ -140,6 +148,14 @@ def run_campaign(
         message = f"cannot write the campaign's results below {out}: {error.strerror or error}"
         raise ResultsWriteError(message) from error
     return report
+
+
+def _add_commits(report: CampaignReport, commit_log: CommitLog) -> CampaignReport:
+    earlier = list(read_earlier_nights(report.folder, report.metadata.campaign))
+    builds = commit_log.identify_builds(report.combinations)
+    ranges = commit_log.list_ranges(builds, earlier)
+    broken_builds = tuple(list_broken_builds(report.results, builds, earlier, ranges))
+    return replace(report, commit_ranges=tuple(ranges), broken_builds=broken_builds)
 
 
 def _explain_failures(
@@ -220,6 +236,9 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
     for cell_index, cell in enumerate(report.metadata.cells):
         if not cell.against:
             continue
+        if report.results.is_build_broken(cell_index):  # The results are told apart by their order.
+            progress.print_message(f"no further comparisons, since {cell.plan.target_name} does not start")
+            break
         unfinished = replace(report, ended=False)
         if is_terminating():
             return unfinished
@@ -245,7 +264,10 @@ def _inspect_stores(cells: Sequence[Cell], progress: ProgressReporter) -> dict[S
     stores = {}
     for key in sorted({_get_store_key(cell) for cell in cells}):
         system, build, cluster, options = key
-        stores[key] = inspect_code_under_test(system, build, cluster, progress.print_message, options)
+        try:
+            stores[key] = inspect_code_under_test(system, build, cluster, progress.print_message, options)
+        except BuildError:  # Its runs report that, and the other stores are still tested.
+            stores[key] = NOT_BUILT
     return stores
 
 

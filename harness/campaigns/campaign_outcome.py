@@ -16,15 +16,16 @@ from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.covered_crashes import add_covered_crashes
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup, group_excused_crashes
 from splitbrain.harness.campaigns.failure_groups import (
-    CampaignSummary,
     GroupSummary,
     SymptomSummary,
-    judge_group,
 )
+from splitbrain.harness.campaigns.history.commits import CommitRange
+from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.night_counts import count_combinations
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
-from splitbrain.harness.campaigns.history.onsets import find_onset
-from splitbrain.harness.campaigns.history.records import CombinationRuns, covers_signature, name_combinations
+from splitbrain.harness.campaigns.history.records import BrokenBuild, CombinationRuns
+from splitbrain.harness.campaigns.history.states import FailureState
+from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
 from splitbrain.harness.campaigns.jobs import summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
@@ -98,6 +99,8 @@ class CampaignReport(msgspec.Struct, frozen=True):
     tolerate: int | str | None = None
     early_stops: tuple[str, ...] = ()  # what the limits on violations have cut off
     started_at: float | None = None  # on the monotonic clock, as if the night had never been interrupted
+    commit_ranges: tuple[CommitRange, ...] = ()
+    broken_builds: tuple[BrokenBuild, ...] = ()
 
     @property
     def duration_seconds(self) -> float:
@@ -161,7 +164,12 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     @property
     def not_run(self) -> list[str]:
-        return [*(cell.label for cell in self.unrun_cells), *self.missing_repetitions, *self.early_stops]
+        broken = (
+            f"further runs of {name}: its build does not work"
+            for each in self.broken_builds
+            for name in each.combinations
+        )
+        return [*(cell.label for cell in self.unrun_cells), *self.missing_repetitions, *self.early_stops, *broken]
 
     @property
     def has_skipped_matrix(self) -> bool:
@@ -220,82 +228,55 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
 
 def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
-    """Returns a summary of each group of similar failures, with the most frequent group first.
-
-    Groups that the user has marked as known bugs are moved to the end.
-    """
-    earlier_campaigns = list(read_earlier_nights(report.folder, report.metadata.campaign))
-    nights = report.gather_observations() if report.groups else []
-    samples, all_runs, summaries = collect_samples(report.results), report.combinations, []
-    for group in report.groups:
-        evidence = learn_from_nights(group.signatures, nights)
+    """Returns a summary of each group of failures. The most frequent comes first, and the known ones last."""
+    sketch = sketch_night(report.metadata, report.results, report.known, report.commit_ranges)
+    if not sketch.groups:
+        return []
+    lives = derive_lives_until(report.folder, report.metadata.campaign, sketch, report.known)
+    nights, groups = report.gather_observations(), {group.id: group for group in report.results.group_failures()}
+    summaries = []
+    for summary in sketch.groups:
+        life, evidence = lives[summary.id], learn_from_nights(summary.all_signatures, nights)
         lines = [support.describe() for support in evidence.needed]
-        summary = _summarize_group(report, group, all_runs, earlier_campaigns, lines)
-        summary = judge_group(summary, report.known, samples)
-        summaries.append(replace(summary, needs=evidence.conditions, evidence=lines))
+        described = replace(summary, needs=evidence.conditions, evidence=lines)
+        summaries.append(
+            _add_past(report, groups[summary.id], described, FailureState(life, life.find_period(summary)))
+        )
+    earlier_campaigns = read_earlier_nights(report.folder, report.metadata.campaign)
     summaries = add_covered_crashes(summaries, earlier_campaigns, report.known)
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
 
 
-def _summarize_group(
-    report: CampaignReport,
-    group: FailureGroup,
-    all_runs: list[CombinationRuns],
-    earlier_campaigns: list[CampaignSummary],
-    evidence: list[str],
+def derive_night_lives(report: CampaignReport, groups: Sequence[GroupSummary]) -> dict[str, Life]:
+    sketch = sketch_night(report.metadata, report.results, report.known, report.commit_ranges)
+    return derive_lives_until(
+        report.folder, report.metadata.campaign, replace(sketch, groups=list(groups)), report.known
+    )
+
+
+def _add_past(
+    report: CampaignReport, group: FailureGroup, summary: GroupSummary, failure: FailureState
 ) -> GroupSummary:
-    example = group.best_bucket.example
-    signature, *other_signatures = group.signatures
-    is_outside_mark = any(sighting.describe_difference(report.known) for sighting in group.sightings)
-
-    def had_failure(campaign: CampaignSummary) -> bool:
-        return any(
-            covers_signature(sighting.failure.signature, signature)
-            for earlier_group in campaign.groups
-            for sighting in earlier_group.sightings
-            if not is_outside_mark or (sighting.is_observed and sighting.judge(report.known) != GroupStatus.KNOWN)
-        )
-
-    names = name_combinations(report.metadata.cells)
-    combinations = list(dict.fromkeys(names[index] for index in group.cell_indexes))
-    tonight = [runs for runs in all_runs if runs.combination in combinations]
-    began, was_fixed = report.metadata.began, group.status == GroupStatus.BACK
-    onset = find_onset(group.signatures, began, tonight, earlier_campaigns, had_failure, was_fixed=was_fixed)
+    example, evidence = group.best_bucket.example, summary.evidence
     # No commit has planted a bug, and the beginning of a known failure is not that of its rise.
     is_bisectable = not example.build.startswith("bug:") and group.status != GroupStatus.KNOWN
     cause = _describe_cause(example, evidence) if example.is_primary else _describe_shared_run(report, group, evidence)
     if example.is_primary and _is_cause_decided(example):
-        kept_cause = f"{cause}\nfound on {began[:10]}"
+        kept_cause = f"{cause}\nfound on {report.metadata.began[:10]}"
     else:
-        kept_cause = "" if is_outside_mark else _find_kept_cause(group, earlier_campaigns)
+        earlier = (each.group.kept_cause for each in reversed(failure.period.sightings) if each.group)
+        kept_cause = next(filter(None, earlier), "")
         cause = kept_cause or cause
-    return GroupSummary(
-        id=group.id,
-        signature=signature,
-        other_signatures=other_signatures,
-        status=group.status,
-        runs=group.run_count,
-        rate=report.results.estimate_failure_rate(group),
-        builds=group.runs_by_build,
-        build_signatures=group.build_signatures,
-        sightings=group.sightings,
-        cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
-        reason=example.reason,
+    return replace(
+        summary,
         active_faults=_read_example_faults(example.run).active,
-        command=example.command,
-        run=_make_path_relative(example.run, report.folder.parent),
-        scenario=_make_path_relative(example.scenario, report.folder.parent),
-        story=example.story,
         cause=cause,
         kept_cause=kept_cause,
-        is_primary=example.is_primary,
-        first_seen=onset.first_seen,
-        last_without=onset.last_without,
-        earlier_campaigns=onset.earlier_nights,
-        combinations=combinations,
-        since=onset.describe(),
-        commit_range=onset.commit_range if is_bisectable else None,
-        renamed_signatures=sorted(pair for pair in report.results.renamed_signatures if pair[1] in group.signatures),
+        first_seen=failure.first_seen,
+        last_without=failure.last_without,
+        earlier_campaigns=failure.period.night_count - 1,
+        since=failure.describe_start(),
+        commit_range=failure.commit_range if is_bisectable else None,
     )
 
 
@@ -315,12 +296,6 @@ def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
 def _is_cause_decided(example: FailureExample) -> bool:
     experiment = read_experiment(Path(example.run)) if example.run else None
     return experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
-
-
-def _find_kept_cause(group: FailureGroup, earlier_campaigns: Sequence[CampaignSummary]) -> str:
-    """A failure that is back after a fix may have another cause."""
-    earlier = (each for campaign in earlier_campaigns for each in campaign.groups if group.status != GroupStatus.BACK)
-    return next((each.kept_cause for each in earlier if each.id == group.id and each.kept_cause), "")
 
 
 def _describe_cause(example: FailureExample, evidence: Sequence[str] = ()) -> str:
@@ -372,27 +347,3 @@ def _read_example_faults(run_folder: str) -> _ExampleFaults:
     return _ExampleFaults(
         active, " ".join(story.opening or story.events[:1]).removesuffix(".") if story and story.told_steps else ""
     )
-
-
-def _make_path_relative(path: str, base: Path) -> str:
-    return str(Path(path).relative_to(base)) if path else ""
-
-
-def find_disappeared_failures(
-    report: CampaignReport, groups: Sequence[GroupSummary]
-) -> list[tuple[GroupSummary, CampaignSummary]]:
-    """Returns the failures that the previous campaign had and this one does not.
-
-    Each failure is paired with the previous campaign's summary. One whose combinations did not run is left out.
-    """
-    previous = next(read_earlier_nights(report.folder, report.metadata.campaign), None)
-    if previous is None:
-        return []
-    current_signatures = {signature for group in groups for signature in group.all_signatures}
-    ran = {runs.combination for runs in report.combinations if runs.judged}
-    return [
-        (group, previous)
-        for group in previous.groups
-        if not group.combinations or ran.intersection(group.combinations)
-        if not any(covers_signature(group.signature, signature) for signature in current_signatures)
-    ]

@@ -15,7 +15,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
-from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds
+from splitbrain.harness.campaigns.history.commits import CommitRange
+from splitbrain.harness.campaigns.history.records import BrokenBuild, CombinationRuns, ComparedBuilds
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.rates import Sample, find_rises, list_setups_without_rate
 from splitbrain.harness.campaigns.sightings import (
@@ -44,6 +45,7 @@ METADATA_FILE = "campaign.json"
 JOURNAL_FILE = "runs.jsonl"
 SUMMARY_FILE = CAMPAIGN_SUMMARY_FILE
 COMPARISONS_FOLDER = "compared"
+NIGHT_FOLDER = re.compile(r"(.+)-\d{8}T\d{6}Z(?:-\d+)*")  # with the name of its campaign
 MAX_TITLE_LENGTH = 200
 MAX_LAST_WORDS = 8
 
@@ -79,7 +81,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     other_signatures: list[str] = msgspec.field(name="also")
     status: GroupStatus
     runs: int
-    rate: Estimate  # The fraction of runs that failed, counting only the configurations in which the failure occurred.
+    rate: Estimate  # among the judged runs of the configurations in which the failure occurred
     builds: dict[str, int]
     cells: list[str]
     reason: str
@@ -91,10 +93,10 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # exists.
     scenario: str = ""
     story: tuple[str, ...] = ()
-    # The start and the build of the first campaign in the current streak of campaigns with this failure.
+    # The start and the build of the first night in its period; see history/periods.py.
     first_seen: str = ""
     last_without: str = ""  # the same, of the last one before it that ran its combinations on another build
-    # The number of earlier campaigns in that streak.
+    # The number of earlier campaigns in that period.
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
     note: str = ""  # The user's note from the list of known failures.
@@ -102,6 +104,8 @@ class GroupSummary(msgspec.Struct, frozen=True):
     earlier_entries: list[str] = []  # known signatures that may have meant this new failure; `triage` sets them
     renamed_signatures: list[tuple[str, str]] = []  # see `add_current_signatures`
     sightings: list[TargetSighting] = []  # the distinct ones, the example's first
+    sighting_counts: list[dict[str, int]] = []  # for each of those, its runs by combination
+    kept_scenario: str = ""  # the file of a scenario of the campaign that has shown it
     needs: ConditionSet = ConditionSet()
     evidence: list[str] = []  # for `needs`
     differences: list[str] = []  # from the marks that have its anomaly, but do not cover it or its rate
@@ -117,9 +121,10 @@ class GroupSummary(msgspec.Struct, frozen=True):
     @property
     def remarks(self) -> list[str]:
         evidence = [line for line in self.evidence if not self._is_stated_by_cause(line)]
-        words = [f"last words: {each}" for each in self.last_words[:MAX_LAST_WORDS]]
-        if len(self.last_words) > MAX_LAST_WORDS:
-            words.append(f"{len(self.last_words) - MAX_LAST_WORDS} more last words are in `triage --json`")
+        distinct = _drop_near_repeats(self.last_words)[:MAX_LAST_WORDS]
+        words = [f"last words: {each}" for each in distinct]
+        if len(self.last_words) > len(distinct):
+            words.append(f"{len(self.last_words) - len(distinct)} more last words are in `triage --json`")
         if words:
             words.insert(0, "not identified: no function of the store is known, so this may be several bugs")
         is_open = self.is_unexplained and self.status in {GroupStatus.NEW, GroupStatus.BACK}
@@ -139,6 +144,15 @@ class GroupSummary(msgspec.Struct, frozen=True):
     @property
     def all_signatures(self) -> list[str]:
         return [self.signature, *self.other_signatures]
+
+
+def _drop_near_repeats(last_words: Sequence[str]) -> list[str]:
+    """Leaves out those whose lines an earlier one has too, as when a crash has come a little sooner."""
+    kept: list[str] = []
+    for words in sorted(last_words, key=len, reverse=True):
+        if not any({*words.split(" / ")} <= {*other.split(" / ")} for other in kept):
+            kept.append(words)
+    return [words for words in last_words if words in kept]
 
 
 def advise_on_unexplained(group_id: str) -> str:
@@ -182,6 +196,8 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     duration_seconds: float = 0.0
     combinations: list[CombinationRuns] = []
     comparisons: list[ComparedBuilds] = []
+    commit_ranges: list[CommitRange] = []  # from the builds of the night before
+    broken_builds: list[BrokenBuild] = []
     ended: bool = True  # If not, this was derived from the night's journal, and has no groups.
 
 
@@ -251,8 +267,7 @@ def _list_unnamed_settings(sighting: TargetSighting, known: Sequence[KnownFailur
 
 def list_campaign_folders(results: Path, name: str) -> list[Path]:
     """Returns the folders of all campaigns with this name, the oldest one first."""
-    pattern = re.compile(rf"{re.escape(name)}-(\d{{8}}T\d{{6}}Z(?:-\d+)*)")
-    folders = [path for path in results.iterdir() if pattern.fullmatch(path.name)]
+    folders = [path for path in results.iterdir() if (match := NIGHT_FOLDER.fullmatch(path.name)) and match[1] == name]
     return sorted(folders, key=lambda path: [int(part) for part in re.findall(r"\d+", path.name.removeprefix(name))])
 
 

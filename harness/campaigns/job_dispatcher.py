@@ -79,6 +79,7 @@ class JobDispatcher:
             folder.name,
             has_time_budget=bool(metadata.budget_seconds),
             has_new_violation=self._results.has_new_violation,
+            is_build_broken=self._results.is_build_broken,
         )
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
         # A failing seed is simulated a second time to save its logs and history. Once per kind of failure is enough, so

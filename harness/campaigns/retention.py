@@ -16,10 +16,11 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.campaigns.bisection.record import BISECTIONS_FOLDER
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, derive_night_lives, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
 from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.output.failure_pages import list_example_runs
 from splitbrain.harness.campaigns.recovery import try_read_stored_run
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.diagnosis.failure import name_failure
@@ -94,9 +95,11 @@ def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
     """Lists the run folders that may be deleted to save space, from all campaigns with this campaign's name.
 
     The list leaves out the runs of campaigns that are still in progress. It also leaves out the runs that this
-    campaign's report shows as examples of its failures.
+    night or the page of any failure shows as an example.
     """
     example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
+    lives = derive_night_lives(report, summarize_failure_groups(report)).values()
+    example_folders.update(str(report.folder.parent / run) for run in list_example_runs(lives))
     runs = []
     for folder in list_campaign_folders(report.folder.parent, report.metadata.campaign):
         if not (folder / METADATA_FILE).exists():

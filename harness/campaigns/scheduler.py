@@ -4,7 +4,7 @@ First the configurations take turns until each has its minimum number of runs, s
 still tried each of them. Regressions begin each turn, and all their runs are their minimum.
 
 A time budget is then divided according to the weights; without one, the turns go on. A configuration also stops if it
-has used up a time limit of its own.
+has used up a time limit of its own, or if its build does not start.
 """
 
 from __future__ import annotations
@@ -27,12 +27,14 @@ class Scheduler:
         *,
         has_time_budget: bool,
         has_new_violation: Callable[[int], bool],
+        is_build_broken: Callable[[int], bool] = lambda _index: False,
     ) -> None:
         self._cells = cells
         self._out = out
         self._folder_name = folder_name
         self._has_time_budget = has_time_budget
         self._has_new_violation = has_new_violation
+        self._is_build_broken = is_build_broken
         # Each of these lists has one element per campaign configuration.
         self._assigned_job_numbers: list[set[int]] = [set() for _ in cells]
         self._next_job_number = [0] * len(cells)
@@ -98,7 +100,7 @@ class Scheduler:
         while self._next_job_number[index] in self._assigned_job_numbers[index]:
             self._next_job_number[index] += 1
         # A known or unexplained failure may be unrelated to the regression's own bug, which a later run could show.
-        if cell.regression and self._has_new_violation(index):
+        if (cell.regression and self._has_new_violation(index)) or self._is_build_broken(index):
             return False
         has_min_runs = len(self._assigned_job_numbers[index]) * cell.seeds_per_job >= cell.min_runs
         if cell.budget_seconds and has_min_runs and self._estimate_spent_seconds(index) >= cell.budget_seconds:

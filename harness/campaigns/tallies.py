@@ -26,6 +26,7 @@ from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.rates import JudgedRun
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import find_group_signature
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
@@ -48,6 +49,8 @@ MAX_NO_RESULT_REASONS = 20
 # means the same mix of symptoms, and 1 means no symptom in common. `benchmarks/triage.py` measures how well the limit
 # works.
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
+
+MAX_FAILED_STARTS = 3
 
 RunId = int | str  # within a cell: the seed, or the folder's name for a run of an experiment
 
@@ -198,6 +201,9 @@ class CellTally(msgspec.Struct):
     # The number of runs with neither a verdict nor a failure, by error message.
     no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
     judged_runs: Counter[JudgedRun] = msgspec.field(default_factory=Counter)
+    has_started: bool = False  # whether the clients of any run have sent something
+    failed_starts: int = 0
+    start_error: str = ""  # of the first of those
 
     @property
     def run_count(self) -> int:
@@ -207,6 +213,7 @@ class CellTally(msgspec.Struct):
 class RunVerdict(NamedTuple):
     is_judged: bool
     signatures: tuple[str, ...]  # of its failures, with the store's prefix
+    avoided: ConditionSet = ConditionSet()
 
 
 class CampaignResults:
@@ -267,9 +274,11 @@ class CampaignResults:
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds
         verdicts = self.verdicts.setdefault((result.cell, result.record.build_identity), Counter())
+        avoided = result.record.observation.avoided if result.record.observation else ConditionSet()
+        self._count_start(tally, result)
         for row in result.rows:
             signatures = tuple(self.targets[result.cell].prefix + name for name in row.signatures)
-            verdicts[RunVerdict(row.classification.is_judged, signatures)] += 1
+            verdicts[RunVerdict(row.classification.is_judged, signatures, avoided)] += 1
             tally.outcomes[row.outcome] += 1
             tally.classes[row.classification] += 1
             tally.ok_operations += row.operations[0]
@@ -284,6 +293,18 @@ class CampaignResults:
                 continue
             if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
                 tally.no_result_reasons[row.reasons[0]] += 1
+
+    def _count_start(self, tally: CellTally, result: JobResult) -> None:
+        record = result.record
+        if record.outcome == Outcome.PASS or any(record.operations.values()):
+            tally.has_started = True
+        else:
+            tally.failed_starts += result.tries
+            tally.start_error = tally.start_error or record.reasons[0]
+
+    def is_build_broken(self, cell_index: int) -> bool:
+        tally = self.tallies[cell_index]
+        return not tally.has_started and tally.failed_starts >= MAX_FAILED_STARTS
 
     def _make_judged_run(self, result: JobResult, row: SeedResult) -> JudgedRun:
         sightings = tuple(self._find_sighting(result, row, signature) for signature in row.signatures)
@@ -444,9 +465,9 @@ class CampaignResults:
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
         """Estimates the fraction of runs that show the failures in `group`.
 
-        Only the configurations in which those failures occurred at least once are counted.
+        Only the judged runs of the configurations in which those failures occurred are counted.
         """
-        total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
+        total_runs = sum(self.tallies[index].judged_runs.total() for index in group.cell_indexes)
         failed_runs = _count_runs(bucket for bucket in group.buckets if not bucket.is_from_experiment)
         # A symptom that is back also counts in the runs of experiments, which the total lacks.
         return wilson_interval(min(failed_runs, total_runs), total_runs)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 from splitbrain.harness.adapters.preparation.dependencies import LogMessage
@@ -78,17 +79,17 @@ def check_destination_writable(address: str, log_message: LogMessage) -> None:
         )
 
 
-def upload_campaign(folder: Path, address: str, log_message: LogMessage) -> str:
-    """Copies a campaign's folder to `address`, and returns the address of the copy.
+def upload_campaign(folder: Path, address: str, log_message: LogMessage, pages: Sequence[Path] = ()) -> str:
+    """Copies a campaign's folder, and these `pages` from beside it, to `address`, and returns the address of the copy.
 
     Raises `ResultsWriteError` if the copy fails.
     """
     log_message(f"copying {folder.name} to {address}")
     try:
         destination = UploadDestination(address, log_message)
-        for path in sorted(folder.rglob("*")):
+        for path in (*sorted(folder.rglob("*")), *pages):
             if path.is_file() and not path.is_symlink():
-                destination.upload_file(path, f"{folder.name}/{path.relative_to(folder)}")
+                destination.upload_file(path, str(path.relative_to(folder.parent)))
     except Exception as error:
         raise ResultsWriteError(
             f"cannot copy the results to {address}: {_format_exception(error)}; they are in {folder}"

@@ -14,7 +14,12 @@ import typer
 from splitbrain.harness.analysis.review.majority_outages import OUTAGE_PREFIX
 from splitbrain.harness.campaigns.bisection.record import Bisection, read_bisections
 from splitbrain.harness.campaigns.campaign import run_campaign
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
+from splitbrain.harness.campaigns.campaign_outcome import (
+    CampaignReport,
+    derive_night_lives,
+    list_new_symptoms,
+    summarize_failure_groups,
+)
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.executors.local_process_pool import WorkerPool
@@ -23,11 +28,14 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
+from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations, summarize_caveats_by_store
 from splitbrain.harness.campaigns.output.overview import list_side_findings
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
+from splitbrain.harness.commands.night_output import print_absent_failures, print_broken_builds
 from splitbrain.harness.commands.run_options import SkipExperimentsOption
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
@@ -137,6 +145,7 @@ def run_test_campaign(
             has_workers=bool(workers),
         )
     groups = summarize_failure_groups(report)
+    failures = [each for each in list_failures(derive_night_lives(report, groups).values()) if each.is_news]
     outcome = report.outcome
     # An interrupted campaign is inconclusive, unless it has already found a new violation.
     if not report.ended and outcome != Outcome.VIOLATION:
@@ -144,22 +153,26 @@ def run_test_campaign(
     uploaded_to = ""
     if store:
         try:
-            uploaded_to = upload_campaign(report.folder, store, progress.print_message)
+            pages = [results_folder / name_failure_page(campaign.name, each.life.id) for each in failures]
+            uploaded_to = upload_campaign(report.folder, store, progress.print_message, pages)
         except ResultsWriteError as error:
             # The error is not raised, because a failed upload must not hide the campaign's findings.
             progress.print_message(str(error))
             outcome = worst_outcome([outcome, Outcome.INFRASTRUCTURE])
     if github:
-        _write_github_output(report, groups)
+        _write_github_output(report, failures)
     if json:
-        _print_campaign_json(report, groups, outcome, uploaded_to)
+        _print_campaign_json(report, groups, failures, outcome, uploaded_to)
     else:
-        _print_campaign_summary(report, groups, outcome)
+        _print_campaign_summary(report, groups, failures, outcome)
+    for build in report.broken_builds:
+        if not build.compiles and outcome != Outcome.VIOLATION:
+            raise UsageError(build.error)
     raise typer.Exit(EXIT_STATUS[outcome])
 
 
 def _print_campaign_json(
-    report: CampaignReport, groups: list[GroupSummary], outcome: Outcome, uploaded_to: str
+    report: CampaignReport, groups: list[GroupSummary], failures: list[FailureState], outcome: Outcome, uploaded_to: str
 ) -> None:
     print_json(
         {
@@ -168,6 +181,8 @@ def _print_campaign_json(
             "ended": report.ended,
             "asked": report.metadata.planned_jobs or len(report.results.records),
             "groups": groups,
+            "gone": [each.life.id for each in failures if each.state is State.GONE],
+            "broken_builds": report.broken_builds,
             "new_symptoms": list_new_symptoms(report),
             "seeds": report.results.run_count,
             "tolerated": sum(report.tolerated_runs.values()),
@@ -180,13 +195,17 @@ def _print_campaign_json(
     )
 
 
-def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], outcome: Outcome) -> None:
+def _print_campaign_summary(
+    report: CampaignReport, groups: list[GroupSummary], failures: list[FailureState], outcome: Outcome
+) -> None:
     print_verdict("failed" if report.is_only_slower else outcome, f"{report.results.progress_text} done")
     for group in groups:
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
         print_lines_with_label("", *group.remarks)
         if group.cause:
             print_lines_with_label("", *f"cause: {group.cause}".splitlines())
+    print_absent_failures(failures)
+    print_broken_builds(report.broken_builds)
     print_lines_with_label("no verdict", *_list_runs_without_verdict(report))
     print_lines_with_label("symptoms", *(f"not seen before: {each.title}" for each in list_new_symptoms(report)))
     print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
@@ -227,16 +246,16 @@ def _list_runs_without_verdict(report: CampaignReport) -> list[str]:
     counts: Counter[str] = Counter()
     tolerated = report.tolerated_runs
     for index, tally in enumerate(report.results.tallies):
-        for reason, count in tally.no_result_reasons.items():
+        for reason, count in () if report.results.is_build_broken(index) else tally.no_result_reasons.items():
             counts[f"{', tolerated' if index in tolerated else ''}: {reason}"] += count
     lines = [format_count(count, "run") + reason for reason, count in counts.most_common(MAX_REASONS)]
     return [*lines, "further reasons are on the page"] if len(counts) > MAX_REASONS else lines
 
 
-def _write_github_output(report: CampaignReport, groups: list[GroupSummary]) -> None:
+def _write_github_output(report: CampaignReport, failures: list[FailureState]) -> None:
     """Prints annotations for GitHub Actions, and appends the campaign's summary to the job summary."""
     # GitHub reads annotations from both streams. They go to stderr, because with --json stdout must be valid JSON.
-    for annotation in format_github_annotations(report, groups):
+    for annotation in format_github_annotations(report, failures):
         sys.stderr.write(f"{annotation}\n")
     if job_summary := os.environ.get("GITHUB_STEP_SUMMARY"):
         with Path(job_summary).open("a", encoding="utf-8") as file:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import shlex
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
@@ -21,13 +23,15 @@ from splitbrain.harness.campaigns.failure_groups import (
     CampaignOutline,
     CampaignSummary,
     GroupSummary,
-    format_failure_rate,
     judge_group,
     list_campaign_folders,
     read_basic_campaign_info,
     read_campaign_summary,
 )
+from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
+from splitbrain.harness.campaigns.history.states import FailureState, State, count_failed, list_failures
+from splitbrain.harness.campaigns.history.tonight import derive_lives_until
 from splitbrain.harness.campaigns.known_failures import (
     NO_EVIDENCE,
     KnownFailure,
@@ -41,10 +45,13 @@ from splitbrain.harness.campaigns.known_failures import (
 from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
 from splitbrain.harness.campaigns.marking import Marker, narrow_entry
 from splitbrain.harness.campaigns.observations import TargetObservations, read_earlier_observations, read_observations
-from splitbrain.harness.campaigns.output.overview import find_bisection, list_changes, suggest_steps
+from splitbrain.harness.campaigns.output.examples import suggest_steps
+from splitbrain.harness.campaigns.output.failure_pages import name_failure_page, write_failure_pages
+from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.campaigns.rates import Sample, describe_counts, describe_strays
 from splitbrain.harness.campaigns.samples import read_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.commands.night_output import print_absent_failures, print_broken_builds
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
@@ -55,10 +62,12 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     split_comma_option,
 )
+from splitbrain.harness.reports.run_index import NIGHTS_PAGE
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
-from splitbrain.harness.util.text import format_count
+from splitbrain.harness.util.text import format_count, join_with_and
 
 HELP = """Group the failures of a campaign by cause, and mark groups as known or fixed.
 
@@ -118,6 +127,9 @@ def list_or_mark_campaign_failures(
     groups = [_update_group_status(group, known, samples) for group in summary.groups]
     groups = add_covered_crashes(groups, read_earlier_nights(folder, outline.campaign), known)
     bisections = read_bisections(folder)
+    lives = derive_lives_until(folder, outline.campaign, replace(summary, groups=groups), known)
+    failures = [each for each in list_failures(lives.values()) if each.is_news]
+    _update_pages(folder, outline.campaign, lives.values(), has_new_marks=marker.has_changes)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
         lists = {
@@ -126,10 +138,13 @@ def list_or_mark_campaign_failures(
             "marks": mark_lines,
             "not_run": summary.not_run,
             "bisections": bisections,
+            "gone": [each.life.id for each in failures if each.state is State.GONE],
         }
         print_json({"campaign": str(folder), "known": str(known_file), "groups": groups, **lists})
         return
-    _print_campaign_failures(summary, groups, folder, bisections)
+    _print_campaign_failures(summary, failures, folder, outline.campaign, bisections)
+    print_absent_failures(failures)
+    print_broken_builds(summary.broken_builds)
     print_lines_with_label("not run", *summary.not_run)
     _print_new_symptoms(summary)
     _print_excused_crashes(summary, folder)
@@ -147,6 +162,16 @@ def list_or_mark_campaign_failures(
         print_plain(f"{known_file} has these marks already, and is unchanged")
     elif new_groups:
         print_lines_with_label("mark one", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
+
+
+def _update_pages(folder: Path, campaign: str, lives: Collection[Life], *, has_new_marks: bool) -> None:
+    """Only the latest night knows the failures' states. The results may belong to another user."""
+    results = folder.parent
+    is_missing = not all((results / name_failure_page(campaign, life.id)).exists() for life in lives)
+    if (has_new_marks or is_missing) and list_campaign_folders(results, campaign)[-1:] == [folder]:
+        with contextlib.suppress(OSError):
+            write_failure_pages(results, campaign, lives, only_news=False)
+            write_atomically(results / NIGHTS_PAGE, render_nights_page(results))
 
 
 def find_campaign_folder(results: Path, name: str) -> Path:
@@ -308,9 +333,11 @@ def _print_excused_crashes(summary: CampaignSummary, folder: Path) -> None:
 
 
 def _print_campaign_failures(
-    summary: CampaignSummary, groups: list[GroupSummary], folder: Path, bisections: Sequence[Bisection]
+    summary: CampaignSummary, failures: list[FailureState], folder: Path, campaign: str, bisections: Sequence[Bisection]
 ) -> None:
     console = make_stdout_console()
+    seen = [each for each in failures if each.life.is_seen_tonight(each.period)]
+    groups = [each.group for each in seen]
     for comparison in summary.failed_comparisons:
         console.print(f"[red]compared[/]  {escape(comparison)}")
     for bisection in bisections:
@@ -318,7 +345,7 @@ def _print_campaign_failures(
             print_lines_with_label(
                 "bisected", *filter(None, [f"{bisection.name}: {bisection.describe()}", bisection.command])
             )
-    if not groups and not summary.failed_comparisons:
+    if not groups and not summary.failed_comparisons and not summary.broken_builds:
         message = f"{summary.folder}: nothing failed"
         if summary.runs_without_result:
             runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
@@ -329,28 +356,25 @@ def _print_campaign_failures(
     elif summary.runs_without_result:
         runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
         print_lines_with_label("no verdict", f"{runs}, such as: {summary.first_no_result_reason}")
-    known = [group for group in groups if group.status == GroupStatus.KNOWN]
-    for change in list_changes([group for group in groups if group.status != GroupStatus.KNOWN], bisections):
-        if change.culprit and len(change.groups) > 1:
-            print_plain(f"these {len(change.groups)} began with one commit, and may be one bug: {change.culprit.label}")
-        for group in change.groups:
-            _print_group(group, folder, find_bisection(group, bisections))
-    for group in known:
-        _print_group(group, folder, find_bisection(group, bisections))
+    culprits = Counter(each.culprit.label for each in seen if each.state.fails_night and each.culprit)
+    for label, count in culprits.items():
+        if count > 1:
+            print_plain(f"{count} of these began with one commit, and may be one bug: {label}")
+    for failure in seen:
+        _print_failure(failure, folder, campaign)
 
 
-def _print_group(group: GroupSummary, folder: Path, bisection: Bisection | None) -> None:
-    make_stdout_console().print(f"{group.status:<6} [bold]{group.id}[/]  {escape(group.title)}")
-    builds = ", ".join(f"{build} ({count})" for build, count in group.builds.items())
-    frequency = f"{format_count(group.runs, 'run')}, {format_failure_rate(group.rate)}"
-    lines = [f"{frequency}, of {builds}; first seen {group.first_seen}"]
-    if bisection:
-        lines += [bisection.describe(), *(f"also left: {each}" for each in bisection.omitted_commits)]
-    if group.status != GroupStatus.KNOWN and not (bisection and bisection.culprit):
-        lines += group.since[1:]
-    lines += group.remarks
+def _print_failure(failure: FailureState, folder: Path, campaign: str) -> None:
+    group, is_known = failure.group, failure.state is State.KNOWN
+    make_stdout_console().print(
+        f"{GroupStatus.KNOWN if is_known else group.status:<6} [bold]{group.id}[/]  {escape(group.title)}"
+    )
+    start = failure.describe_start()
+    lines = [f"{count_failed(failure.tonight)}, of {join_with_and(list(group.builds))}; {start[0]}"]
+    lines += [line for line in failure.describe_origin() if line != start[0] and not (is_known and line in start)]
+    lines += [line for line in group.remarks if not (is_known and line in group.differences)]
     lines += f"cause: {group.cause}".splitlines() if group.cause else []
-    next_commands = [step.command for step in suggest_steps(folder, group, bisection)[:1]]
+    next_commands = [step.command for step in suggest_steps(folder, failure)[:1]]
     lines += dict.fromkeys(filter(None, [group.command, *next_commands]))
     lines += (
         f'the known "{entry}" does not cover it; an earlier release may have called it that'
@@ -358,5 +382,6 @@ def _print_group(group: GroupSummary, folder: Path, bisection: Bisection | None)
     )
     if group.note:
         lines.append(f"note: {group.note}")
+    lines.append(f"page: {relative_to_cwd(folder.parent / name_failure_page(campaign, group.id))}")
     for line in lines:
         print_plain(f"       {line}")

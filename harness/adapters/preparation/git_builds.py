@@ -37,6 +37,13 @@ REUSED_SUFFIX = "-reused"
 _built_digests: dict[Path, str] = {}
 
 
+CANNOT_BE_BUILT = "cannot be built"
+
+
+class BuildError(UsageError):
+    """The store's `make` has ended with an error."""
+
+
 class FullDiskError(ClusterError):
     """A revision was not built for lack of space, which says nothing about the revision."""
 
@@ -243,8 +250,8 @@ def _run_build_command(
     except OSError as error:
         raise UsageError(f"{target} cannot be built: `{command}` in {folder}: {error.strerror}") from error
     if process.returncode:
-        summary = f"{target} cannot be built: `{command}` ended with {process.returncode} in {folder}"
+        summary = f"{target} {CANNOT_BE_BUILT}: `{command}` ended with {process.returncode} in {folder}"
         output = process.stdout.decode(errors="replace").rstrip().splitlines()
         # A parallel build may print much more after it has found the disk full.
         causes = [line for line in output[:-BUILD_ERROR_LINES] if _mentions_full_disk(line)]
-        raise UsageError("\n".join([summary, *causes[:1], *output[-BUILD_ERROR_LINES:]]))
+        raise BuildError("\n".join([summary, *causes[:1], *output[-BUILD_ERROR_LINES:]]))

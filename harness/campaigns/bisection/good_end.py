@@ -17,7 +17,7 @@ the range longer.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from itertools import groupby
 from typing import NamedTuple
 
@@ -27,8 +27,6 @@ from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.util.stats import wilson_interval
 
 MAX_CHANCE = 0.1
-# A rare failure misses many nights by chance, and must not lose its answer each time.
-MAX_CHANCE_OF_ABSENCE = 0.001
 
 
 class BuildRuns(NamedTuple):
@@ -52,9 +50,7 @@ class GoodEnd(NamedTuple):
 NO_RUNS = BuildRuns("", 0, 0)
 
 
-def find_good_end(
-    tonight: BuildRuns, earlier: Iterable[BuildRuns], status: GroupStatus, max_chance: float = MAX_CHANCE
-) -> GoodEnd | None:
+def find_good_end(tonight: BuildRuns, earlier: Iterable[BuildRuns], status: GroupStatus) -> GoodEnd | None:
     """`earlier` has one combination's runs in each night, the newest first. Returns None if no build is clean."""
     bad, clean = tonight, NO_RUNS
     for commit, nights in groupby((night for night in earlier if night.judged), key=lambda night: night.commit):
@@ -64,30 +60,11 @@ def find_good_end(
         is_rarer = status == GroupStatus.RISEN and 2 * build.failed * bad.judged < bad.failed * build.judged
         if commit != tonight.commit and (is_rarer or not build.failed):
             clean = clean.add(build)
-            if _compute_chance(bad, clean) <= max_chance:
+            if _compute_chance(bad, clean) <= MAX_CHANCE:
                 return GoodEnd(commit, counts_as_good=True)
-        elif status == GroupStatus.BACK and clean.judged:
-            break  # These nights came before the fix.
         else:
             bad, clean = bad.add(clean).add(build), NO_RUNS
     return GoodEnd(clean.commit, counts_as_good=False) if clean.judged else None
-
-
-def cut_at_absence(
-    tonight: BuildRuns, earlier: Sequence[BuildRuns], status: GroupStatus, former_rate: float
-) -> list[BuildRuns]:
-    """Returns the nights back to those in which the failure was clearly gone, or none.
-
-    Clean runs show that if they are too many for its former rate, or for its rate after them.
-    """
-    nights: list[BuildRuns] = []
-    for is_clean, group in groupby(earlier, key=lambda night: not night.failed and night.commit != tonight.commit):
-        streak = list(group)
-        nights += streak
-        if is_clean and (1 - former_rate) ** sum(night.judged for night in streak) <= MAX_CHANCE_OF_ABSENCE:
-            return nights
-    end = find_good_end(tonight, earlier, status, MAX_CHANCE_OF_ABSENCE)
-    return nights if end and end.counts_as_good else []
 
 
 def _compute_chance(bad: BuildRuns, clean: BuildRuns) -> float:

@@ -15,8 +15,9 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.night_search import UNFINISHED_REASON, HasTime, NightSearch
 from splitbrain.harness.campaigns.bisection.record import write_bisections
-from splitbrain.harness.campaigns.bisection.subjects import Subject, SubjectFinder, list_triggers
+from splitbrain.harness.campaigns.bisection.subjects import Subject, SubjectFinder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
@@ -35,20 +36,27 @@ OVERTIME_SECONDS = 600.0  # Then a build or a run is taken to hang.
 
 class NightBisections:
     def __init__(
-        self, folder: Path, metadata: CampaignMetadata, progress: ProgressReporter, *, max_jobs: int, has_workers: bool
+        self,
+        folder: Path,
+        metadata: CampaignMetadata,
+        commit_log: CommitLog,
+        progress: ProgressReporter,
+        *,
+        max_jobs: int,
+        has_workers: bool,
     ) -> None:
         self._folder = folder
         self._metadata = metadata
         self._progress = progress
         self._max_jobs = max_jobs
-        self._finder = SubjectFinder(folder, metadata, has_workers=has_workers)
+        self._finder = SubjectFinder(folder, metadata, commit_log, has_workers=has_workers)
         self._estimated_run_count = -1
         self._trigger_keys: Hashable = None
         self._open_subjects: list[Subject] = []
 
     def estimate_seconds(self, results: CampaignResults, known: Sequence[KnownFailure]) -> float:
         """Returns how long the bisections would like to have. A slowdown shows only once the runs are over."""
-        # The dispatcher asks several times a second, but the subjects change only with a further failure.
+        # The dispatcher asks several times a second, but the subjects seldom change.
         if results.run_count != self._estimated_run_count:
             self._estimated_run_count = results.run_count
             try:
@@ -71,8 +79,7 @@ class NightBisections:
 
         try:
             comparisons = summarize_comparisons(report.metadata, report.compared)
-            triggers = list_triggers(report.results, report.known)
-            subjects = self._finder.find_subjects(report.results, triggers, comparisons)
+            subjects = self._finder.find_subjects(report.results, report.known, comparisons)
             searches = [
                 NightSearch(subject, self._folder, self._metadata, history)
                 for subject in subjects
@@ -88,12 +95,13 @@ class NightBisections:
             logger.exception("the bisections of %s have ended with an error", self._folder)
 
     def _update_subjects(self, results: CampaignResults, known: Sequence[KnownFailure]) -> None:
-        triggers = list_triggers(results, known)
-        keys = frozenset((each.status, bucket.cell, bucket.signature) for each in triggers for bucket in each.buckets)
+        """Clean runs can show that a failure is gone, so it looks again whenever their number has doubled."""
+        keys = results.run_count.bit_length(), frozenset((key, each.status) for key, each in results.buckets.items())
         if keys != self._trigger_keys:
             self._trigger_keys = keys
-            subjects = self._finder.find_subjects(results, triggers)
-            self._open_subjects = [each for each in subjects if each.bisection.is_open]
+            self._open_subjects = [
+                each for each in self._finder.find_subjects(results, known) if each.bisection.is_open
+            ]
 
     def _advance_searches(self, searches: Sequence[NightSearch], has_time_for: HasTime) -> None:
         write_bisections(self._folder, [each.bisection for each in searches])

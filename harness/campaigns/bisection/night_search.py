@@ -176,6 +176,7 @@ class NightSearch:
             suspects=conclusion.suspects,
             reason=reason.partition("\n")[0],
             answer=conclusion.answer,
+            author=self._history.find_author(conclusion.culprit.commit) if conclusion.culprit else "",
             runs=search.run_count,
             other_failures=tuple(
                 sorted(others - {self._prefix + name for name in conclusion.answer.former_signatures})

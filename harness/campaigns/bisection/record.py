@@ -88,6 +88,7 @@ class Bisection(msgspec.Struct, frozen=True):
     # be tested.
     suspects: tuple[Suspect, ...] = ()
     answer: Answer = Answer()
+    author: str = ""  # of the culprit
     runs: int = 0  # in all nights
     command: str = ""  # shows the change that was found, or goes on by hand, or else starts the next night
     other_failures: tuple[str, ...] = ()  # the signatures of further violations in its runs, on any commit

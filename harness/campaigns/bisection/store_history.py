@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 from functools import lru_cache, partial
-from itertools import takewhile
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_store_repository
 from splitbrain.harness.adapters.preparation.git_builds import WHOLE_FOLDER, Repository
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.renames import is_renamed_by
+from splitbrain.harness.campaigns.history.commits import MAX_STORED_COMMITS, Commit, CommitRange
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.progress import ProgressReporter
@@ -52,6 +53,15 @@ class StoreHistory(NamedTuple):
         if self._list_parents(branch[0].commit)[:1] != [good]:
             branch = self._add_base(branch)
         return [self._describe_commit(good), *branch, self._describe_commit(merge)]
+
+    def read_range(self, base: str, head: str) -> CommitRange:
+        """Raises `UsageError` unless `base` is an ancestor of `head`."""
+        commits = self.repository.list_commits(base, head, self.paths)
+        newest = (Commit(commit, subject, self.find_author(commit)) for commit, subject in commits[::-1])
+        return CommitRange(base, head, len(commits), tuple(islice(newest, MAX_STORED_COMMITS)))
+
+    def find_author(self, commit: str) -> str:
+        return self.repository.run_git("rev-list", "-1", "--no-commit-header", "--format=%aN", commit).stdout.strip()
 
     def is_renamed(self, earlier: str, later: str, old_signature: str, new_signature: str) -> bool:
         return _is_renamed(self, earlier, later, old_signature, new_signature)

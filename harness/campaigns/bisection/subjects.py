@@ -1,12 +1,8 @@
 """Decides what a night bisects, and between which commits. Nothing here runs or writes anything.
 
-A *subject* is a failure that is new, back or risen, a slowdown beyond a limit, or a bisection that an earlier night has
-left unfinished. An answer is carried from night to night, also once the failure is marked as known. It is bisected
-again only if it has clearly been gone since, if it is now back or risen, or if its commits have left the branch.
-
-Bisecting the same failure every night would take the time of new ones. But a signature can return with another bug, and
-the old answer would then blame the commit of a bug that has been fixed. `cut_at_absence` in `good_end.py` tells the two
-cases apart.
+A *subject* is a period (`history/periods.py`) of a failure that is new, back or risen, or a slowdown beyond a limit. An
+unfinished bisection goes on until its failure is gone, or is marked as fixed and stays away. An answer is carried from
+night to night while its period lasts, unless its commits have left the branch.
 
 Nothing that release 1.3 has found out is trusted. Its unfinished bisections start again, and its answers lapse.
 """
@@ -15,7 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import takewhile
+from itertools import islice
+from operator import attrgetter
 from pathlib import Path
 from statistics import median_low
 from typing import NamedTuple
@@ -23,9 +20,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
-from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, cut_at_absence, find_good_end
+from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
 from splitbrain.harness.campaigns.bisection.record import (
     BISECTION_VERSION,
     Bisection,
@@ -35,25 +31,24 @@ from splitbrain.harness.campaigns.bisection.record import (
 from splitbrain.harness.campaigns.bisection.renames import are_similar
 from splitbrain.harness.campaigns.bisection.reproducers import FRESH_SEEDS, REPLAY
 from splitbrain.harness.campaigns.bisection.slowdown_search import format_limits
-from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
+from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
+from splitbrain.harness.campaigns.commit_log import CommitLog, name_revision
 from splitbrain.harness.campaigns.compare.comparison_result import LimitStatus, check_ratio_against_limit
 from splitbrain.harness.campaigns.compare.metrics import METRICS
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
-from splitbrain.harness.campaigns.failure_groups import CampaignSummary, list_earlier_campaign_folders
-from splitbrain.harness.campaigns.history.night_counts import count_combinations
+from splitbrain.harness.campaigns.failure_groups import list_earlier_campaign_folders
 from splitbrain.harness.campaigns.history.nights import MAX_EARLIER_NIGHTS, read_earlier_nights
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
+from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
+from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
-from splitbrain.harness.campaigns.rates import find_rises
-from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.text import join_with_and
 
 SHALLOW_REASON = (
@@ -70,55 +65,33 @@ class Subject(NamedTuple):
     reproducers: Mapping[str, StoredReproducer] = {}  # with the path of each run or scenario
 
 
-class Trigger(NamedTuple):
-    """A group of failures that fails the night, or a known one that may have an earlier answer."""
-
-    status: GroupStatus
-    signatures: list[str]
-    buckets: list[FailureBucket]  # those with that status, the best example's first
-    marks: Sequence[KnownFailure]
-
-
-def list_triggers(results: CampaignResults, known: Sequence[KnownFailure]) -> list[Trigger]:
-    risen = [rise.entry for rise in find_rises(known, collect_samples(results))] if known and results.buckets else []
-    triggers = []
-    for group in results.group_failures():
-        status, best = group.status, group.best_bucket
-        buckets = [bucket for bucket in group.buckets if bucket.status == status]
-        if status == GroupStatus.KNOWN:
-            risen_buckets = [bucket for bucket in buckets if any(each.find_entries(risen) for each in bucket.examples)]
-            if risen_buckets:
-                status, buckets = GroupStatus.RISEN, risen_buckets
-        if buckets:
-            buckets.sort(key=lambda bucket: (bucket is not best, -bucket.runs))
-            triggers.append(Trigger(status, group.signatures, buckets, known))
-    return triggers
-
-
 class SubjectFinder:
-    def __init__(self, folder: Path, metadata: CampaignMetadata, *, has_workers: bool) -> None:
+    def __init__(self, folder: Path, metadata: CampaignMetadata, commit_log: CommitLog, *, has_workers: bool) -> None:
         self._folder = folder
         self._metadata = metadata
         self._has_workers = has_workers
         self._combinations = name_combinations(metadata.cells)
-        self._histories: dict[str, StoreHistory | None] = {}
+        self.open_history = commit_log.open_history
 
     def find_subjects(
-        self, results: CampaignResults, triggers: Sequence[Trigger], comparisons: Sequence[ComparedBuilds] = ()
+        self, results: CampaignResults, known: Sequence[KnownFailure], comparisons: Sequence[ComparedBuilds] = ()
     ) -> list[Subject]:
         """Returns the most frequent first, since they take the fewest runs."""
-        subjects = [subject for subject, folder in self._earlier if folder == self._folder or subject.bisection.is_open]
-        tonight = count_combinations(self._metadata, results) if triggers or comparisons else []
-        for trigger in triggers:
-            if not any(each.bisection.signature in trigger.signatures for each in subjects):
-                subjects += filter(None, [self._find_failure_subject(trigger, tonight)])
-        subjects = [self._add_reproducers(subject, results, triggers) for subject in subjects]
+        night = sketch_night(self._metadata, results, known)
+        lives = derive_lives_until(self._folder, self._metadata.campaign, night, known)
+        subjects: list[Subject] = []
+        for failure in list_failures(lives.values()):
+            buckets = self._list_buckets(results, failure)
+            subject = self._find_failure_subject(failure, buckets, known)
+            if subject and not any(each.bisection == subject.bisection for each in subjects):
+                subjects.append(self._add_reproducers(subject, results))
+        subjects += [each for each, folder in self._slowdowns if folder == self._folder or each.bisection.is_open]
         cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)
         for index, comparison in zip(cells, comparisons, strict=False):
             if not any(
                 each.bisection.limit and each.bisection.combination == comparison.combination for each in subjects
             ):
-                subjects += filter(None, [self._find_slowdown_subject(index, comparison, tonight)])
+                subjects += filter(None, [self._find_slowdown_subject(index, comparison, night.combinations)])
         return sorted(subjects, key=lambda subject: (not subject.bisection.limit, -subject.bisection.rate))
 
     def may_bisect_slowdown(self, cell: Cell) -> bool:
@@ -126,19 +99,14 @@ class SubjectFinder:
         return is_limited and self._can_run_here(cell) and self.open_history(cell) is not None
 
     @cached_property
-    def _nights(self) -> list[CampaignSummary]:
-        return list(read_earlier_nights(self._folder, self._metadata.campaign))
-
-    @cached_property
-    def _earlier(self) -> list[tuple[Subject, Path]]:
-        """The latest bisection of each failure and slowdown that has begun. A resumed night has its own."""
+    def _slowdowns(self) -> list[tuple[Subject, Path]]:
+        """The latest bisection of each slowdown that has begun. A resumed night has its own."""
         earlier_folders = list_earlier_campaign_folders(self._folder, self._metadata.campaign)[-MAX_EARLIER_NIGHTS:]
         latest = {}
         for folder in (self._folder, *reversed(earlier_folders)):
-            for bisection in read_bisections(folder):
-                key = bisection.signature or bisection.combination
-                if key not in latest and (subject := self._carry_over(bisection, folder)):
-                    latest[key] = subject, folder
+            for bisection in (each for each in read_bisections(folder) if each.limit):
+                if bisection.combination not in latest and (subject := self._carry_over(bisection, folder)):
+                    latest[bisection.combination] = subject, folder
         return list(latest.values())
 
     def _carry_over(self, bisection: Bisection, folder: Path) -> Subject | None:
@@ -147,14 +115,13 @@ class SubjectFinder:
         index = self._combinations.index(bisection.combination)
         cell = self._metadata.cells[index]
         history = self.open_history(cell) if self._can_run_here(cell) else None
-        revision = "HEAD" if cell.plan.build == DEFAULT_BUILD else cell.plan.build.removeprefix("git:")
-        if history is None or not history.is_ancestor(bisection.bad, revision):
+        if history is None or not history.is_ancestor(bisection.bad, name_revision(cell)):
             return None
         if bisection.version < BISECTION_VERSION:
             return _restart(bisection, index, folder, history, has_seeds=not cell.scenario)
         return Subject(bisection, index, _locate_scenarios(bisection.reproducers, folder))
 
-    def _add_reproducers(self, subject: Subject, results: CampaignResults, triggers: Sequence[Trigger]) -> Subject:
+    def _add_reproducers(self, subject: Subject, results: CampaignResults) -> Subject:
         """Adds those that tonight's runs offer. A regression may have been kept since the bisection began."""
         bisection, cells = subject.bisection, self._metadata.cells
         if not bisection.is_open or bisection.limit:
@@ -163,9 +130,11 @@ class SubjectFinder:
         # Replays of one run would not tell the rise from the failure's usual causes.
         may_replay = bisection.status != GroupStatus.RISEN or bool(own.scenario)
         offered: dict[str, StoredReproducer] = {}
-        for bucket in (each for trigger in triggers for each in trigger.buckets):
+        for bucket in sorted(results.buckets.values(), key=lambda each: each.cell):
             cell, example = cells[bucket.cell], bucket.example
             if bucket.signature != bisection.signature or _identify_store(cell) != _identify_store(own):
+                continue
+            if bucket.status == GroupStatus.KNOWN and bisection.known:  # That is the bug which looks like it.
                 continue
             runs = results.tallies[bucket.cell].run_count
             counts = (0, 0) if bucket.is_from_experiment else (min(bucket.runs, runs), runs)
@@ -186,46 +155,62 @@ class SubjectFinder:
     def _can_run_here(self, cell: Cell) -> bool:
         return not self._has_workers or cell.plan.cluster == "sim"
 
-    def open_history(self, cell: Cell) -> StoreHistory | None:
-        """Returns None unless the cell's build comes from a repository, as an image or a planted bug does not."""
-        plan = cell.plan
-        if plan.build != DEFAULT_BUILD and not plan.build.startswith("git:"):
-            return None
-        if plan.system not in self._histories:
-            try:
-                self._histories[plan.system] = open_store_history(plan, SilentProgress())
-            except (UsageError, ClusterError):
-                self._histories[plan.system] = None  # The runs report what is wrong with the adapter.
-        return self._histories[plan.system]
+    def _list_buckets(self, results: CampaignResults, failure: FailureState) -> list[FailureBucket]:
+        """Returns tonight's, in the order in which to try them. A regression may be too new to have a good end."""
+        if not failure.state.fails_night:
+            return []
+        group, cells = failure.group, self._metadata.cells
+        combinations = {each.combination for each in failure.tonight if each.group}
+        buckets = [
+            bucket
+            for bucket in results.buckets.values()
+            if bucket.signature in group.all_signatures and self._combinations[bucket.cell] in combinations
+            if (bucket.status == GroupStatus.KNOWN) == (failure.state is State.RISEN)
+        ]
+        return sorted(
+            buckets,
+            key=lambda each: (
+                cells[each.cell].regression,
+                each.is_unexplained,
+                each.signature != group.signature,
+                -each.runs,
+            ),
+        )
 
-    def _find_failure_subject(self, trigger: Trigger, tonight: Sequence[CombinationRuns]) -> Subject | None:
+    def _find_failure_subject(
+        self, failure: FailureState, buckets: Sequence[FailureBucket], known: Sequence[KnownFailure]
+    ) -> Subject | None:
         """Takes the first combination in which the failure can be bisected."""
-        previous = self._find_previous_subject(trigger)
-        since_absence = self._cut_at_absence(previous, trigger, tonight) if previous else []
-        if previous and not since_absence:
-            return previous
-        if trigger.status == GroupStatus.KNOWN:
+        is_seen = failure.life.is_seen_tonight(failure.period)
+        if failure.state is State.GONE or (failure.is_marked_fixed and not is_seen):
             return None
+        stored = failure.period.find_bisection(is_rise=failure.state is State.RISEN)
+        if stored and (previous := self._carry_over(stored.bisection, self._folder.parent / stored.folder)):
+            is_tonight = stored.folder == self._folder.name
+            return previous if is_seen or is_tonight or previous.bisection.is_open else None
+        status = (
+            GroupStatus.RISEN
+            if failure.state is State.RISEN
+            else GroupStatus.BACK
+            if failure.is_marked_fixed
+            else GroupStatus.NEW
+        )
         impossible = None
-        cells = self._metadata.cells
-        # A regression offers no fresh seeds, and may be too new to have a good end.
-        for bucket in sorted(trigger.buckets, key=lambda each: cells[each.cell].regression):
-            history = self.open_history(cells[bucket.cell])
-            if history is None:
+        for bucket in buckets:
+            cell = self._metadata.cells[bucket.cell]
+            if (history := self.open_history(cell)) is None:
                 continue
             bisection = Bisection(
                 BisectionState.UNFINISHED,
                 self._combinations[bucket.cell],
                 bucket.signature,
-                status=trigger.status,
-                known=_list_known_look_alikes(trigger, bucket.signature, cells[bucket.cell]),
+                status=status,
+                known=() if status == GroupStatus.RISEN else _list_known_look_alikes(known, bucket.signature, cell),
                 is_unexplained=bucket.is_unexplained,
             )
             try:
-                runs, earlier = self._count_builds(bucket.cell, trigger, history, tonight)
-                if previous and previous.cell == bucket.cell:  # The nights before had another bug.
-                    earlier = iter(since_absence)
-                good_end = find_good_end(runs, earlier, trigger.status)
+                runs, earlier = self._count_builds(bucket.cell, failure, history)
+                good_end = find_good_end(runs, earlier, status)
                 if good_end is None:
                     raise UsageError(NO_GOOD_BUILD_REASON)
                 bisection = _add_range(bisection, history, good_end.commit, runs.commit)
@@ -235,56 +220,22 @@ class SubjectFinder:
             return Subject(replace(bisection, rate=runs.least_rate), bucket.cell)
         return impossible
 
-    def _find_previous_subject(self, trigger: Trigger) -> Subject | None:
-        for subject, _ in self._earlier:
-            bisection = subject.bisection
-            if trigger.status == GroupStatus.KNOWN:
-                fits = bisection.state == BisectionState.FOUND
-            else:
-                fits = trigger.status in {bisection.status, GroupStatus.NEW}
-            if fits and bisection.signature in trigger.signatures:
-                return subject
-        return None
-
-    def _cut_at_absence(
-        self, previous: Subject, trigger: Trigger, tonight: Sequence[CombinationRuns]
-    ) -> list[BuildRuns]:
-        """Returns the builds since a bisected failure was gone, or none if it has stayed."""
-        bisection, history = previous.bisection, self.open_history(self._metadata.cells[previous.cell])
-        assert history is not None
-        try:
-            runs, earlier = self._count_builds(previous.cell, trigger, history, tonight)
-        except (UsageError, ClusterError):
-            return []
-        since = takewhile(lambda each: history.is_ancestor(bisection.bad, each.commit), earlier)
-        return cut_at_absence(runs, list(since), trigger.status, bisection.rate)
-
     def _count_builds(
-        self, cell_index: int, trigger: Trigger, history: StoreHistory, tonight: Sequence[CombinationRuns]
+        self, cell_index: int, failure: FailureState, history: StoreHistory
     ) -> tuple[BuildRuns, Iterator[BuildRuns]]:
-        """Returns the combination's runs tonight, and those on its ancestors in earlier nights."""
-        combination = self._combinations[cell_index]
-        own = [each for each in tonight if each.combination == combination]
-        runs = max(own, key=lambda each: each.count_failed(trigger.signatures), default=None)
-        bad = self._require_commit(cell_index, history, runs.identity if runs else BuildIdentity())
-        assert runs is not None
+        """Returns the combination's runs tonight, and those on its ancestors since the failure's previous period."""
+        period, combination = failure.period, self._combinations[cell_index]
+        runs = max((each for each in failure.tonight if each.combination == combination), key=attrgetter("failed"))
+        bad = self._require_commit(cell_index, history, runs.build)
 
         def list_earlier_builds() -> Iterator[BuildRuns]:
-            for night in self._nights:
-                # Then tonight's failure is new by its conditions, and the sightings of that night were other ones.
-                was_known = trigger.status == GroupStatus.NEW and any(
-                    group.status == GroupStatus.KNOWN and group.signature in trigger.signatures
-                    for group in night.groups
-                )
-                for each in night.combinations:
-                    commit = each.identity.commit
-                    is_usable = each.combination == combination and commit and not each.identity.dirty
-                    if is_usable and history.is_ancestor(commit, bad):
-                        failed = 0 if was_known else each.count_failed(trigger.signatures)
-                        yield BuildRuns(commit if history.has_changed(commit, bad) else bad, failed, each.judged)
+            for each in reversed(list(period.select(period.start_after, runs.number, [combination]))):
+                commit = each.build.commit
+                if commit and not each.build.dirty and history.is_ancestor(commit, bad):
+                    yield BuildRuns(commit if history.has_changed(commit, bad) else bad, each.failed, each.able)
 
         # Only an experiment may have met the failure.
-        return BuildRuns(bad, max(1, runs.count_failed(trigger.signatures)), max(1, runs.judged)), list_earlier_builds()
+        return BuildRuns(bad, max(1, runs.failed), max(1, runs.able)), list_earlier_builds()
 
     def _require_commit(self, cell_index: int, history: StoreHistory, identity: BuildIdentity) -> str:
         """Returns tonight's commit. Raises `UsageError` with the reason if no bisection can end at it."""
@@ -316,8 +267,9 @@ class SubjectFinder:
         except (UsageError, ClusterError) as error:
             return Subject(_make_impossible(bisection, error), cell_index)
         # After a night within its limits, this may be another slowdown.
-        last_night = [self._folder.parent / night.folder for night in self._nights[:1]]
-        for subject, folder in self._earlier:
+        nights = islice(read_earlier_nights(self._folder, self._metadata.campaign), 1)
+        last_night = [self._folder.parent / night.folder for night in nights]
+        for subject, folder in self._slowdowns:
             earlier = subject.bisection
             is_same = (earlier.combination, earlier.good) == (bisection.combination, bisection.good)
             if is_same and folder in last_night and parse_performance_limits(earlier.limit).items() & limits.items():
@@ -336,10 +288,10 @@ def select_exceeded_limits(comparison: ComparedBuilds) -> dict[str, float]:
     }
 
 
-def _list_known_look_alikes(trigger: Trigger, signature: str, cell: Cell) -> tuple[Failure, ...]:
+def _list_known_look_alikes(marks: Sequence[KnownFailure], signature: str, cell: Cell) -> tuple[Failure, ...]:
     """Returns those that only their conditions tell from a failure that is new or back."""
     target = Target.of(cell.plan)
-    known = target.list_known_failures(trigger.marks) if trigger.status != GroupStatus.RISEN else ()
+    known = target.list_known_failures(marks)
     own = signature.removeprefix(target.prefix)
     return tuple(each for each in known if each.conditions and are_similar(each.signature, own))
 

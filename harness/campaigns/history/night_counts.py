@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_builtin_store
@@ -14,9 +15,13 @@ from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.compare.metrics import METRICS
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, RunVerdict
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.stats import Estimate
 
 
@@ -47,18 +52,41 @@ def count_combinations(metadata: CampaignMetadata, results: CampaignResults) -> 
     """Returns them in the order of their cells. A combination without a run is left out."""
     builds, names = NightBuilds(metadata, results), name_combinations(metadata.cells)
     totals: dict[tuple[str, str, BuildIdentity], Counter[RunVerdict]] = {}
+    scenarios = {name: cell for name, cell in zip(names, metadata.cells, strict=True) if cell.scenario}
     for (cell_index, recorded), verdicts in sorted(results.verdicts.items(), key=lambda item: item[0][0]):
         key = names[cell_index], metadata.cells[cell_index].plan.target_name, builds.identify(cell_index, recorded)
         totals.setdefault(key, Counter()).update(verdicts)
-    return [
-        CombinationRuns(
-            *key,
-            runs=verdicts.total(),
-            judged=sum(count for verdict, count in verdicts.items() if verdict.is_judged),
-            failures=[(verdict.signatures, count) for verdict, count in verdicts.most_common() if verdict.signatures],
-        )
-        for key, verdicts in totals.items()
-    ]
+    return [_count_verdicts(*key, verdicts, scenarios.get(key[0])) for key, verdicts in totals.items()]
+
+
+def _count_verdicts(
+    combination: str, build: str, identity: BuildIdentity, verdicts: Counter[RunVerdict], scenario_cell: Cell | None
+) -> CombinationRuns:
+    failures, avoiding = Counter[tuple[str, ...]](), Counter[ConditionSet]()
+    for verdict, count in verdicts.items():
+        if verdict.signatures:
+            failures[verdict.signatures] += count
+        if verdict.is_judged and verdict.avoided:
+            avoiding[verdict.avoided] += count
+    judged = sum(count for verdict, count in verdicts.items() if verdict.is_judged)
+    runs = CombinationRuns(
+        combination, build, identity, verdicts.total(), judged, failures.most_common(), avoiding.most_common()
+    )
+    if scenario_cell and (kept := _read_kept_failure(scenario_cell.scenario)).signature:
+        return replace(runs, reproduces=Target.of(scenario_cell.plan).prefix + kept.signature, recurrence=kept.recurs)
+    return runs
+
+
+class _KeptFailure(msgspec.Struct, frozen=True):
+    signature: str = ""
+    recurs: tuple[int, int] = (0, 0)
+
+
+def _read_kept_failure(scenario_file: str) -> _KeptFailure:
+    try:
+        return msgspec.json.decode(Path(scenario_file).read_bytes(), type=_KeptFailure)
+    except JSON_READ_ERRORS:
+        return _KeptFailure()
 
 
 def summarize_comparisons(metadata: CampaignMetadata, comparisons: Sequence[Comparison]) -> list[ComparedBuilds]:

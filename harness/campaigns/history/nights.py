@@ -40,7 +40,7 @@ from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 
 MAX_EARLIER_NIGHTS = 60
 CACHE_FOLDER = ".history"  # in the results folder; it can be deleted at any time
-CACHE_VERSION = 1  # Increase it whenever you change what is derived from a journal.
+CACHE_VERSION = 2  # Increase it whenever you change what is derived from a journal.
 MAX_REMEMBERED_NIGHTS = 2_000
 OUTCOME_IN_MARKDOWN = re.compile(rf"# Campaign .*: ({'|'.join(Outcome)})\n\n(.*)\n")
 
@@ -63,9 +63,9 @@ def read_nights(results: Path) -> tuple[list[CampaignSummary], list[Path]]:
     return readable, [folder for folder, night in nights.items() if night is None]
 
 
-def read_earlier_nights(folder: Path, name: str) -> Iterator[CampaignSummary]:
+def read_earlier_nights(folder: Path, name: str, limit: int | None = MAX_EARLIER_NIGHTS) -> Iterator[CampaignSummary]:
     """Yields the nights of this campaign that began before the one in `folder` and have ended, the newest first."""
-    for earlier in reversed(list_earlier_campaign_folders(folder, name)[-MAX_EARLIER_NIGHTS:]):
+    for earlier in list_earlier_campaign_folders(folder, name)[::-1][:limit]:
         if (earlier / SUMMARY_FILE).exists() and (night := read_night(earlier)) and night.ended:
             yield night
 

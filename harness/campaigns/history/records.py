@@ -12,12 +12,17 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
+from splitbrain.harness.adapters.preparation.git_builds import CANNOT_BE_BUILT
+from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.spec import CHAOS
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate
+from splitbrain.harness.util.text import format_count
 
 
 class CombinationRuns(msgspec.Struct, frozen=True):
@@ -29,6 +34,10 @@ class CombinationRuns(msgspec.Struct, frozen=True):
     runs: int
     judged: int  # the runs that passed or had a failure
     failures: list[tuple[tuple[str, ...], int]]  # the signatures of a run, with the number of such runs
+    # The judged runs in which the search has avoided known failures, by what it has left out. Not known before 1.4.
+    avoiding: list[tuple[ConditionSet, int]] | None = None
+    reproduces: str = ""  # the signature that its scenario was kept for
+    recurrence: tuple[int, int] = (0, 0)  # how often that scenario had failed by then, and how often it had run
 
     @property
     def failed(self) -> int:
@@ -41,6 +50,39 @@ class CombinationRuns(msgspec.Struct, frozen=True):
             for seen, count in self.failures
             if any(covers_signature(name, signature) for name in seen for signature in signatures)
         )
+
+    def count_unavoided(self, conditions: frozenset[Condition]) -> int:
+        """Returns the number of judged runs that were not kept from any of these conditions."""
+        if self.avoiding is None:
+            return 0 if CHAOS in self.combination and " on sim" not in self.combination else self.judged
+        return self.judged - sum(count for avoided, count in self.avoiding if not conditions.isdisjoint(avoided))
+
+
+class BrokenBuild(msgspec.Struct, frozen=True):
+    """A build that does not compile, or has not started once in a night."""
+
+    build: str
+    identity: BuildIdentity
+    combinations: list[str]
+    error: str
+    last_good: BuildIdentity  # of the latest night in which it started
+    commits: CommitRange | None  # since then
+
+    @property
+    def compiles(self) -> bool:
+        return CANNOT_BE_BUILT not in self.error
+
+    @property
+    def title(self) -> str:
+        return f"The build {self.identity.describe(self.build)} does not {'start' if self.compiles else 'compile'}"
+
+    def describe_start(self) -> str:
+        if not self.last_good:
+            return "no earlier night is known to have run it"
+        if self.last_good == self.identity and not self.identity.dirty:
+            return "the same build has started in an earlier night, so the machine or the adapter may have changed"
+        count = f", {format_count(self.commits.count, 'commit')} earlier" if self.commits else ""
+        return f"it last worked at {self.last_good.label}{count}"
 
 
 class ComparedBuilds(msgspec.Struct, frozen=True):

@@ -5,21 +5,28 @@ A chart is about one combination, and has only the nights that ran it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary
+from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
 MAX_BUILDS = 14
 LABEL_LENGTH = 7
-MAX_PRINTED_RUNS = 9_999
+MAX_DIGITS = 5  # above a bar
 METRICS_WITHOUT_LIMIT = ("p50", "throughput")
+
+
+class _Count(NamedTuple):
+    began: str
+    runs: CombinationRuns
+    failed: int
 
 
 class Bar(NamedTuple):
@@ -47,32 +54,45 @@ class Trend(NamedTuple):
         return low, high if high > low else low + 1
 
 
-def trace_failure_rate(
-    combination: str, nights: Iterable[CampaignSummary], count_failed: Callable[[CombinationRuns], int]
-) -> Trend:
-    """`nights` begins with the newest. Those of one build share a bar, unless there is no other build."""
-    entries = [
-        (night.began, runs)
-        for night in nights
-        for runs in reversed(night.combinations)
-        if runs.combination == combination and runs.judged
-    ]
-    is_by_build = len({runs.identity for _, runs in entries}) > 1 or len(entries) == 1
-    builds: list[list[tuple[str, CombinationRuns]]] = []
-    for began, runs in entries:
-        if is_by_build and builds and builds[-1][0][1].identity == runs.identity and not runs.identity.dirty:
-            builds[-1].append((began, runs))
+def trace_failure_rate(combination: str, nights: Iterable[CampaignSummary]) -> Trend:
+    """`nights` begins with the newest."""
+    runs = ((night.began, runs) for night in nights for runs in reversed(night.combinations))
+    return _trace(combination, [_Count(began, each, each.failed) for began, each in runs])
+
+
+def trace_life(life: Life) -> list[Trend]:
+    """Returns a chart for each combination that has shown the failure, the one with the most builds first."""
+    counts: dict[tuple[int, str, BuildIdentity], _Count] = {}
+    for timeline in {id(period.timeline): period.timeline for period in life.periods}.values():
+        for each in timeline:
+            key = each.number, each.combination, each.build
+            failed = each.failed + (counts[key].failed if key in counts else 0)
+            counts[key] = _Count(each.night.began, each.runs, min(failed, each.runs.judged))
+    combinations = dict.fromkeys(name for period in life.periods for name in period.combinations)
+    trends = (_trace(name, list(reversed(counts.values()))) for name in combinations)
+    return sorted((trend for trend in trends if trend.bars), key=lambda trend: -len(trend.bars))
+
+
+def _trace(combination: str, counts: Iterable[_Count]) -> Trend:
+    """`counts` begins with the newest night. Those of one build share a bar, unless there is no other build."""
+    entries = [each for each in counts if each.runs.combination == combination and each.runs.judged]
+    is_by_build = len({each.runs.identity for each in entries}) > 1 or len(entries) == 1
+    builds: list[list[_Count]] = []
+    for each in entries:
+        identity = each.runs.identity
+        if is_by_build and builds and builds[-1][0].runs.identity == identity and not identity.dirty:
+            builds[-1].append(each)
         else:
-            builds.append([(began, runs)])
+            builds.append([each])
     bars = []
     for own in reversed(builds[:MAX_BUILDS]):
-        began, identity = own[-1][0], own[-1][1].identity
-        failed, judged = sum(count_failed(runs) for _, runs in own), sum(runs.judged for _, runs in own)
+        began, identity = own[-1].began, own[-1].runs.identity
+        failed, judged = sum(each.failed for each in own), sum(each.runs.judged for each in own)
         label = _shorten(identity if is_by_build else BuildIdentity(), began)
         tooltip = f"{identity.label or 'unknown build'}, from {began}: {failed:,} of {format_count(judged, 'run')}"
-        # An interval that stands alone would look like a bar, so the number of runs takes its place.
+        # An interval that stands alone would look like a bar.
         share = wilson_interval(failed, judged) if failed else Estimate(0.0)
-        text = _format_percent(failed / judged) if failed or judged > MAX_PRINTED_RUNS else f"0 of {judged}"
+        text = f"{failed} of {judged}" if len(f"{failed}{judged}") <= MAX_DIGITS else _format_percent(failed / judged)
         bars.append(Bar(label, text, share, tooltip))
     return Trend(f"Failed runs by {'build' if is_by_build else 'night'}: {combination}", bars)
 

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from markupsafe import Markup
 
-from splitbrain.harness.campaigns.bisection.record import read_bisections
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
-from splitbrain.harness.campaigns.failure_groups import GroupSummary, format_failure_rate
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
+from splitbrain.harness.campaigns.history.states import FailureState, count_failed
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
-from splitbrain.harness.campaigns.output.overview import NightOverview, describe_onset, find_bisection
+from splitbrain.harness.campaigns.output.examples import find_report_links
+from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
+from splitbrain.harness.campaigns.output.overview import NightOverview
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
@@ -33,11 +34,10 @@ PICTURE_WIDTH = 110
 SECONDS_PER_HOUR = 3600.0
 
 
-def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummary], night: NightOverview) -> str:
+def render_markdown_summary(report: CampaignReport, night: NightOverview) -> str:
     tallies = report.results.tallies
     counts = {outcome: sum(tally.outcomes[outcome] for tally in tallies) for outcome in Outcome}
     coverage_maps = sum_fault_coverage_by_store(report.results)
-    bisections = read_bisections(report.folder)
     return render_markdown_document(
         "summary.markdown",
         campaign=report,
@@ -46,20 +46,16 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         picture=_format_picture_of_example(night),
         untested=list_untested(report),
         unseen_situations=list_unseen_situations(report),
-        bisections={group.id: find_bisection(group, bisections) for group in groups},
+        lead=night.lead,
         outcome_counts=", ".join(f"{count:,} {outcome}" for outcome, count in counts.items() if count) or "none",
         run_seconds=sum(tally.wall_seconds for tally in tallies),
         scope_notes=describe_how_much_was_tested(report),
         caveats=summarize_caveats_by_store(report),
         coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
         role_tables=tabulate_node_fault_coverage_by_store(report.results),
-        groups=[
-            *(group for change in night.changes for group in change.groups),
-            *(group for group in groups if group.status == GroupStatus.KNOWN),
-        ],
-        format_rate=format_failure_rate,
-        pages={group.id: find_report_links_of_example_run(report, group) for group in groups},
-        disappeared=find_disappeared_failures(report, groups),
+        count_failed=count_failed,
+        name_failure_page=partial(name_failure_page, report.metadata.campaign),
+        find_report=lambda group: find_report_links(report.folder.parent, group, report.folder).get("Report"),
         outcomes=list(Outcome),
         cells=_merge_tallies_with_equal_columns(report),
         no_result_reasons=[
@@ -72,22 +68,9 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
 
 def _format_picture_of_example(night: NightOverview) -> Markup:
     """Returns an indented block, which no text in it can end, unlike a fence."""
-    picture = night.example and night.example.overview and night.example.overview.picture
+    picture = night.lead.example and night.lead.example.picture
     lines = format_picture(picture, PICTURE_WIDTH) if picture else []
     return Markup("\n".join(f"    {escape_for_terminal(line)}" for line in lines))  # noqa: S704 - It is a code block.
-
-
-def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary) -> dict[str, str]:
-    """Returns links to the HTML pages of a failure's example run, as a mapping from title to relative path."""
-    if not group.run:
-        return {}
-    run_folder = report.folder.parent / group.run
-    pages = {"Report": run_folder / "report.html", "Step by step": run_folder / "visualiser.html"}
-    links = {title: os.path.relpath(page, report.folder) for title, page in pages.items() if page.is_file()}
-    if not group.is_primary and "Report" in links:
-        # The report's first screen and the visualiser show another failure.
-        return {"Report": f"{links['Report']}#findings"}
-    return links
 
 
 def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
@@ -124,10 +107,7 @@ def list_untested(report: CampaignReport) -> list[str]:
     """Returns what a reader of a night without a new failure has to know was left out."""
     stores = _group_records_by_store(report)
     untried = [(store, line) for store, records in stores.items() for line in describe_untried_faults(records)]
-    metadata = report.metadata
-    missing = [f"no regression ran, since {metadata.regressions_file} does not exist"] * metadata.lacks_regressions_file
     return [
-        *missing,
         *(f"{line} (in {store})" if len(stores) > 1 else line for store, line in untried),
         *(f"not run: {line}" for line in report.not_run),
     ]
@@ -174,17 +154,25 @@ def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[st
         yield plan.target_name, cluster, ", ".join(workloads or planned), ", ".join(plan.faults) or "none"
 
 
-def format_github_annotations(report: CampaignReport, groups: Sequence[GroupSummary]) -> list[str]:
-    """Returns a GitHub Actions workflow command for each failed comparison and each group of failures."""
+def format_github_annotations(report: CampaignReport, failures: Sequence[FailureState]) -> list[str]:
+    """Returns a GitHub Actions workflow command for each failed comparison, broken build and failure of the night."""
     annotations = [f"::error title=comparison::{_escape_github_message(line)}" for line in report.failed_comparisons]
-    bisections = read_bisections(report.folder)
-    for group in groups:
-        level = "notice" if group.status == GroupStatus.KNOWN else "error"
+    for build in report.broken_builds:
+        message = _escape_github_message(f"{build.error}\n{build.describe_start()}")
+        annotations.append(f"::error title={_escape_github_property(build.title)}::{message}")
+    for failure in (each for each in failures if each.life.is_seen_tonight(each.period)):
+        group, level = failure.group, "error" if failure.state.fails_night else "notice"
+        status = group.status if failure.state.fails_night else GroupStatus.KNOWN
         title = _escape_github_property(
-            name_failure(f"{group.status} failure {group.id}", is_unexplained=group.is_unexplained)
+            name_failure(f"{status} failure {group.id}", is_unexplained=group.is_unexplained)
         )
-        since = describe_onset(group.since, find_bisection(group, bisections))
-        lines = [group.reason, *since, *group.remarks, group.command, str(report.folder / "summary.md")]
+        lines = [
+            group.reason,
+            *failure.describe_origin(),
+            *group.remarks,
+            group.command,
+            str(report.folder / "summary.md"),
+        ]
         message = _escape_github_message("\n".join(lines))
         annotations.append(f"::{level} title={title}::{message}")
     return annotations

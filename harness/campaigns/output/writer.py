@@ -7,11 +7,17 @@ import contextlib
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, list_new_symptoms, summarize_failure_groups
+from splitbrain.harness.campaigns.campaign_outcome import (
+    CampaignReport,
+    derive_night_lives,
+    list_new_symptoms,
+    summarize_failure_groups,
+)
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
 from splitbrain.harness.campaigns.history.seed_table import SEED_TABLE_FILE, write_seed_table
 from splitbrain.harness.campaigns.observations import collect_observations
+from splitbrain.harness.campaigns.output.failure_pages import write_failure_pages
 from splitbrain.harness.campaigns.output.html import render_campaign_page
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.output.markdown import render_markdown_summary
@@ -25,12 +31,14 @@ from splitbrain.harness.util.files import write_atomically
 
 
 def write_campaign_outputs(report: CampaignReport) -> None:
-    """Writes summary.md, junit.xml, index.html and runs.parquet, and updates the lists of all nights and all runs."""
+    """Writes summary.md, junit.xml, index.html and runs.parquet, and updates the pages beside the night's folder."""
     folder = report.folder
     groups = summarize_failure_groups(report)
-    night = build_night_overview(report, groups)
+    lives = derive_night_lives(report, groups).values()
+    night = build_night_overview(report, lives)
     summary = _summarize_night(report, groups, night)
-    write_atomically(folder / "summary.md", render_markdown_summary(report, groups, night))
+    write_atomically(folder / "summary.md", render_markdown_summary(report, night))
+    write_failure_pages(folder.parent, report.metadata.campaign, lives)
     write_atomically(folder / "junit.xml", render_junit(report))
     write_atomically(folder / "index.html", render_campaign_page(report, summary, night))
     write_seed_table(folder / SEED_TABLE_FILE, report.metadata, report.results, read_journal(folder))
@@ -68,10 +76,12 @@ def _summarize_night(report: CampaignReport, groups: list[GroupSummary], night: 
         not_run=report.not_run,
         outcome=report.outcome,
         is_only_slower=report.is_only_slower,
-        headline="; ".join(filter(None, [night.title, night.since])),
+        headline="; ".join(filter(None, [night.lead.title, night.lead.since])),
         duration_seconds=round(report.duration_seconds, 1),
         combinations=report.combinations,
         comparisons=summarize_comparisons(report.metadata, report.compared),
+        commit_ranges=list(report.commit_ranges),
+        broken_builds=list(report.broken_builds),
     )
 
 

@@ -64,14 +64,14 @@ def test_killed_campaign_resumes_with_the_remaining_runs_and_keeps_its_violation
     report = run_fake_campaign(tmp_path, second_runner)
     assert second_runner.runs == [("current", 2), ("bug:no-dedup", 2)]
     assert (report.ended, report.outcome) == (True, Outcome.VIOLATION)
-    assert len([path for path in tmp_path.iterdir() if path.is_dir() and not path.is_symlink()]) == 1
+    assert len(list(tmp_path.glob("small-*"))) == 1
     assert "4 of 4 runs done (1 violation, 3 pass)" in (report.folder / "summary.md").read_text()
 
 
 def test_configuration_without_a_run_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = run_fake_campaign(tmp_path, FakeRunner())
     report.results.tallies[1].outcomes.clear()
-    _print_campaign_summary(report, [], report.outcome)
+    _print_campaign_summary(report, [], [], report.outcome)
     (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("not run")]
     assert "bug:no-dedup" in line
 

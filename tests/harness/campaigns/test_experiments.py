@@ -40,8 +40,8 @@ def test_each_group_gets_an_experiment_on_a_run_in_which_it_is_the_primary_viola
     assert budgets.keys() == {1, 3}
     for name in ("index.html", "summary.md", "findings.json"):
         count = (report.folder / name).read_text().count("is enough: 4 of 5 runs, and 0 of 5 without faults")
-        # The page repeats one on its first screen, and findings.json also keeps each cause for later nights.
-        assert count == {"index.html": 3, "summary.md": 2, "findings.json": 4}[name]
+        # The page has only that of its example, and findings.json also keeps each cause for later nights.
+        assert count == {"index.html": 1, "summary.md": 2, "findings.json": 4}[name]
     assert "<kill>" not in (report.folder / "index.html").read_text()
 
 

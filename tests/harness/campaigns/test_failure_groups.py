@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns import campaign_outcome as report_module
 from splitbrain.harness.campaigns.campaign_outcome import (
     CampaignReport,
-    find_disappeared_failures,
     summarize_failure_groups,
 )
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -33,6 +32,7 @@ from tests.support.harness.fake_campaign import (
     run_fake_campaign,
     run_nightly_campaign,
 )
+from tests.support.harness.scripted_nights import list_night_failures
 
 
 def test_failures_that_turn_into_one_another_get_the_same_cause() -> None:
@@ -118,18 +118,18 @@ def test_every_failure_of_a_known_planted_bug_is_known_but_only_in_that_build(tm
 def test_failure_has_disappeared_only_if_its_combination_ran(tmp_path: Path) -> None:
     run_nightly_campaign(tmp_path, *VIOLATION_BY_BUG)
     report = run_nightly_campaign(tmp_path, "bug:vote-twice", "bug:quorum-half", runner=FakeRunner())
-    assert {group.signature for group, _ in find_disappeared_failures(report, [])} == {"one-vote-a-term", "vote-quorum"}
-    assert "Not seen this time" in (report.folder / "index.html").read_text()
+    unseen = {each.life.signature for each in list_night_failures(report) if each.state in {"Gone", "Not seen"}}
+    assert unseen == {"one-vote-a-term", "vote-quorum"}
 
 
 def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Path) -> None:
     old_summary = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]).folder / "findings.json"
-    without_sightings = old_summary.read_text().replace('"sightings"', '"unknown"')
+    without_sightings = old_summary.read_text().replace('"sighting', '"unknown')
     old_summary.write_text(without_sightings.replace('"stale-read/follower"', '"a stale read"'))
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
     (group,) = summarize_failure_groups(report)
     assert (group.signature, group.earlier_campaigns) == ("stale-read/follower", 1)
-    assert find_disappeared_failures(report, [group]) == []
+    assert [each.state for each in list_night_failures(report)] == ["Still there"]
     # `triage` compares the converted signature with the list of known failures.
     assert read_campaign_summary(old_summary.parent).groups[0].signature == "stale-read"
 

@@ -120,7 +120,7 @@ def test_sighting_outside_the_mark_fails_the_night_and_is_shown_and_kept(tmp_pat
     triage(tmp_path)
     files = [(report.folder / name).read_text() for name in ("junit.xml", "summary.md", "index.html", "findings.json")]
     for text in (capsys.readouterr().out, *files):
-        assert "known only with a power cut; this run had none" in text
+        assert "known only with a power cut; this run had none" in text.lower()
     assert 'failures="1" errors="0" skipped="2"' in files[0]
     assert run_night(tmp_path, POWER_LOSS, keep=Retention(gigabytes=1e-9)).outcome == "pass"
     assert (tmp_path / "results" / group.run).exists()

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisections
-from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
+from splitbrain.harness.campaigns.campaign_outcome import derive_night_lives, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
@@ -33,22 +33,30 @@ SUBJECT = "Use <b>bold</b> | *stars*"
 
 
 def build_overview(report):
-    return build_night_overview(report, summarize_failure_groups(report))
+    return build_night_overview(report, derive_night_lives(report, summarize_failure_groups(report)).values())
 
 
 def read_first_screen(report):
     return (report.folder / "index.html").read_text().partition("</style>")[2].partition("</section>")[0]
 
 
-def trace_to(signature, commit, state=BisectionState.FOUND):
+def trace_to(report, signature, commit, state=BisectionState.FOUND):
     suspects = (Suspect(commit, SUBJECT, 0.99),)
-    return Bisection(state, "", signature, good=COMMIT_A, bad=COMMIT_C, suspects=suspects, command="go on")
+    return Bisection(
+        state,
+        report.combinations[0].combination,
+        signature,
+        good=COMMIT_A,
+        bad=COMMIT_C,
+        suspects=suspects,
+        command="go on",
+    )
 
 
 @pytest.mark.parametrize("bisections", [[], [Bisection(BisectionState.IMPOSSIBLE, "", "stale-read/follower")]])
 def test_new_failure_names_its_builds_and_the_bisection_between_them(tmp_path, bisections):
     first = play_night(tmp_path, COMMIT_A, 3, faults="kill")
-    assert [step.label for step in build_overview(first).steps] == ["Replay it", "Run its seed"]
+    assert [step.label for step in build_overview(first).lead.steps] == ["Replay it", "Run its seed", "Mark as known"]
     play_night(tmp_path, COMMIT_B, runs=12)
     report = play_night(tmp_path, COMMIT_C, 3)
     write_bisections(report.folder, bisections)
@@ -62,17 +70,16 @@ def test_new_failure_names_its_builds_and_the_bisection_between_them(tmp_path, b
 
 def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys):
     report = play_night(tmp_path, COMMIT_C, THREE_FAILURES)
-    assert len(build_overview(report).changes) == 3
-    unfinished = trace_to("exactly-once", COMMIT_B, BisectionState.UNFINISHED)
+    assert len(build_overview(report).failures) == 3
+    unfinished = trace_to(report, "exactly-once", COMMIT_B, BisectionState.UNFINISHED)
     unfinished = replace(unfinished, other_failures=("one-vote-a-term", "dirty-read"))
-    found = [trace_to(signature, COMMIT_B) for signature in ("stale-read/follower", "one-vote-a-term")]
-    write_bisections(report.folder, [unfinished, *found, trace_to("lost-update", COMMIT_A)])
+    found = [trace_to(report, signature, COMMIT_B) for signature in ("stale-read/follower", "one-vote-a-term")]
+    write_bisections(report.folder, [unfinished, *found])
     write_campaign_outputs(report)
 
     night = build_overview(report)
-    assert [len(change.groups) for change in night.changes] == [2, 1]
-    assert night.steps[0] == ("Read the change", "go on")
-    assert [bisection.signature for bisection in night.continued] == ["lost-update"]
+    assert [bool(each.culprit) for each in night.failures] == [True, True, False]
+    assert night.lead.steps[0] == ("Read the change", "go on")
     assert night.side_findings == ["dirty-read"]
     page, summary = read_first_screen(report), (report.folder / "summary.md").read_text()
     assert "&lt;b&gt;bold" in page
@@ -81,7 +88,6 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
     list_or_mark_campaign_failures(results=str(tmp_path / "results"))
     for text in (page, summary, capsys.readouterr().out):
         assert "began with one commit" in text
-        assert "lost-update" in text
 
 
 def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
@@ -117,9 +123,9 @@ def test_green_night_names_its_known_failure_and_speaks_of_passes_only_if_it_has
     screen = read_first_screen(report)
     assert ("Nothing to fix" in screen) == (failures == 0)
     assert ("What the passes did not test" in screen) == (failures < 6)
-    for text in (screen, (report.folder / "summary.md").read_text().partition("## Failures")[0]):
+    for text in (screen, (report.folder / "summary.md").read_text().partition("## Runs")[0]):
         assert "partition bridge" in text
-        assert bool(re.search(rf"stale read.*, in {failures} runs", text)) == (failures > 0)
+        assert bool(re.search(rf"(?s)stale read.*\b{failures} of 6 runs", text)) == (failures > 0)
 
 
 @pytest.mark.parametrize("count", [0, 1])

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns import campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.output.markdown import find_report_links_of_example_run, format_github_annotations
+from splitbrain.harness.campaigns.output.examples import find_report_links
+from splitbrain.harness.campaigns.output.markdown import format_github_annotations
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -30,6 +31,7 @@ from tests.support.harness.fake_campaign import (
     run_campaign_with_findings,
     run_fake_campaign,
 )
+from tests.support.harness.scripted_nights import list_night_failures
 
 
 def parse_junit(report: CampaignReport) -> ET.Element:
@@ -102,7 +104,7 @@ def test_summary_lists_the_workloads_that_the_adapter_or_chaos_chose(tmp_path: P
 def test_control_characters_from_a_node_are_escaped_in_annotations_and_files(tmp_path: Path) -> None:
     evidence = "\x1b[31mred\x1b]0;title\x07 \x9b2J \u202e\r\n::error::forged"
     report = run_campaign_with_findings(tmp_path, [replace(STALE_FOLLOWER_READ, evidence=evidence)])
-    (annotation,) = format_github_annotations(report, summarize_failure_groups(report))
+    (annotation,) = format_github_annotations(report, list_night_failures(report))
     assert "\\x1b[31mred" in annotation
     assert "\n" not in annotation
     for text in (annotation, *((report.folder / name).read_text() for name in ("junit.xml", "summary.md"))):
@@ -167,9 +169,9 @@ def test_link_of_a_further_failure_leads_past_the_first(tmp_path: Path) -> None:
     run_folder.mkdir(exist_ok=True)
     for name in ("report.html", "visualiser.html"):
         (run_folder / name).touch()
-    links = find_report_links_of_example_run(report, first)
+    links = find_report_links(tmp_path / "results", first, report.folder)
     assert list(links) == ["Report", "Step by step"]
-    assert find_report_links_of_example_run(report, further) == {"Report": f"{links['Report']}#findings"}
+    assert find_report_links(tmp_path / "results", further, report.folder) == {"Report": f"{links['Report']}#findings"}
 
 
 def test_resuming_removes_half_written_files(tmp_path: Path) -> None:

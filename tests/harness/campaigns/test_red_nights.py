@@ -73,8 +73,8 @@ def test_slow_rise_fails_a_night_until_its_id_is_marked(tmp_path, capsys):
     assert "to accept the new rate" in capsys.readouterr().out
     for name in ("index.html", "summary.md", "junit.xml"):
         assert "36 of 40 runs, but 1 of 40" in (report.folder / name).read_text()
-    bars = re.findall(r'class="figure".*>([\d.]+) %', (report.folder / "index.html").read_text())
-    assert bars[:5] == ["2.5", "10", "30", "90", "90"]
+    (page,) = report.folder.parent.glob("*+failures/*.html")
+    assert re.findall(r'class="figure".*>(\d+) of 40', page.read_text()) == ["1", "4", "12", "36", "36"]
     mark(tmp_path, report.groups[0].id)
     assert run_night(tmp_path, [STALE] * 40).outcome == "pass"
 

@@ -61,7 +61,7 @@ def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
     triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"))
     assert "note: [b]issue <12>\n" in capsys.readouterr().out
     assert "(note: [b]issue \\<12>)" in (report.folder / "summary.md").read_text()
-    assert "<th>Note</th><td>[b]issue &lt;12&gt;</td>" in (report.folder / "index.html").read_text()
+    assert ">[b]issue &lt;12&gt;<" in (report.folder / "index.html").read_text()
 
 
 def test_campaign_without_failures_reports_its_runs_without_a_result(

@@ -10,8 +10,9 @@ import pyarrow.parquet as pq
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, derive_night_lives, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.history.states import FailureState, list_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.runner.run_result import RunResult
@@ -61,3 +62,9 @@ def convert_to_release_1_2(night: Path) -> None:
     pq.write_table(
         table.drop_columns(["signature", "build_id", "commit", "dirty", "combination"]), night / "runs.parquet"
     )
+
+
+def list_night_failures(report: CampaignReport) -> list[FailureState]:
+    """Returns those about which the night has news."""
+    lives = derive_night_lives(report, summarize_failure_groups(report))
+    return [each for each in list_failures(lives.values()) if each.is_news]

@@ -5,7 +5,7 @@ import pytest
 from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, GoodEnd, find_good_end
 from splitbrain.harness.campaigns.sightings import GroupStatus
 
-NEW, BACK, RISEN = GroupStatus.NEW, GroupStatus.BACK, GroupStatus.RISEN
+NEW, RISEN = GroupStatus.NEW, GroupStatus.RISEN
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,6 @@ NEW, BACK, RISEN = GroupStatus.NEW, GroupStatus.BACK, GroupStatus.RISEN
         (NEW, [("tonight", 0, 100)], None),
         (NEW, [("c", 0, 3), ("b", 1, 9)], None),
         (NEW, [("c", 0, 0)], None),
-        (BACK, [("c", 0, 3), ("b", 1, 9), ("a", 0, 100)], GoodEnd("c", counts_as_good=False)),
         (RISEN, [("c", 9, 100), ("b", 2, 100), ("a", 2, 100)], GoodEnd("b", counts_as_good=True)),
         (RISEN, [("c", 9, 100)], None),
         (NEW, [("c", 9, 100), ("b", 2, 100)], None),

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.preparation.git_builds import Repository
 from splitbrain.harness.campaigns import campaign as campaign_module
-from splitbrain.harness.campaigns import job_dispatcher, jobs
+from splitbrain.harness.campaigns import commit_log, job_dispatcher, jobs
 from splitbrain.harness.campaigns.bisection import night, night_search, slowdown_runner, subjects
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.failure_runner import run_batch_job
@@ -28,7 +28,7 @@ from splitbrain.harness.campaigns.bisection.record import (
     write_bisections,
 )
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
-from splitbrain.harness.campaigns.bisection.subjects import SubjectFinder, list_triggers, select_exceeded_limits
+from splitbrain.harness.campaigns.bisection.subjects import SubjectFinder, select_exceeded_limits
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.records import ComparedBuilds, name_combinations
 from splitbrain.harness.campaigns.known_failures import UsualRate
@@ -79,10 +79,11 @@ class Project:
             "render_campaign_page",
             "render_nights_page",
             "write_run_index_page",
+            "write_failure_pages",
         ):  # They take most of the time.
             monkeypatch.setattr(writer, page, lambda *_: "")
         monkeypatch.setattr(job_dispatcher, "write_campaign_outputs", lambda _: None)
-        monkeypatch.setattr(subjects, "open_store_history", lambda *_: StoreHistory(Repository(self.clone, "store")))
+        monkeypatch.setattr(commit_log, "open_store_history", lambda *_: StoreHistory(Repository(self.clone, "store")))
         monkeypatch.setattr(night_search, "make_replays", self._make_replays)
         monkeypatch.setattr(night_search, "FreshSeeds", self._make_fresh_seeds)
         monkeypatch.setattr(night_search, "make_local_pool", lambda each, _: InlinePool(partial(run_batch_job, each)))
@@ -159,6 +160,19 @@ def test_failure_that_was_clearly_gone_is_bisected_again(project):
     project.play(9, matrix=Matrix(seeds="1..20"))
     project.first_bad = 11
     assert project.find_culprit(project.play(12, 6)) == 11
+
+
+@pytest.mark.parametrize("clean_runs, is_marked", [(20, False), (1, True)])
+def test_unfinished_bisection_stops_at_the_fix_and_a_return_gets_its_own(project, clean_runs, is_marked):
+    project.play(0)
+    assert project.play(7, 6, time="8m")[0].state == UNFINISHED
+    if is_marked:
+        project.mark("fixed")
+    assert (project.play(9, matrix=Matrix(seeds=f"1..{clean_runs}")), project.bisected) == ([], [])
+    project.first_bad = 11
+    bisections = project.play(12, 6)
+    assert (bisections[0].good, project.find_culprit(bisections)) == (project.commits[9], 11)
+    assert bisections[0].author
 
 
 def test_rarer_bug_with_the_signature_of_a_fixed_one_gets_its_own_commit(project):
@@ -286,11 +300,11 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
             shutil.copy(file, kept / file.relative_to(results))
     shutil.rmtree(results)
     kept.rename(results)
-    bisections = project.play(13)
+    bisections = project.play(13, matrix=Matrix(seeds="1..2"))
     assert project.find_culprit(bisections) == 6
     assert bisections[0].runs == 3 + len(project.bisected)
     assert project.report.outcome == Outcome.PASS
-    assert project.play(14) == []
+    assert project.play(14, matrix=Matrix(seeds="1")) == []
 
 
 def test_night_without_time_for_a_run_lists_every_commit_of_the_range(project, monkeypatch):
@@ -307,7 +321,7 @@ def test_unfinished_bisection_of_release_1_3_starts_again_without_its_evidence(p
     (first,) = project.play(12, 4, time="9m")
     misled = [{"commit": commit, "subject": "", "passes": 30} for commit in project.commits[:12]]
     write_bisection_of_1_3(project, first, "unfinished", [*misled, {"commit": first.bad, "subject": "", "failures": 9}])
-    bisections = project.play(13)
+    bisections = project.play(13, matrix=Matrix(seeds="1..2"))
     assert (project.find_culprit(bisections), bisections[0].runs) == (6, len(project.bisected))
 
 
@@ -449,7 +463,7 @@ def test_nothing_is_bisected_if_turned_off_or_without_a_repository(project, monk
     project.play(0)
     assert project.play(12, 4, bisect=False) == []
     assert project.play(12, 4, matrix=Matrix(seeds="1..6", builds=("bug:no-dedup",))) == []
-    monkeypatch.setattr(subjects, "open_store_history", lambda *_: None)
+    monkeypatch.setattr(commit_log, "open_store_history", lambda *_: None)
     assert project.play(12, 4) == []
 
 
@@ -483,8 +497,10 @@ def test_machine_with_workers_runs_no_store(project):
     project.play(0)
     project.play(12, 4, bisect=False)
     report = project.report
-    finder = SubjectFinder(report.folder, report.metadata, has_workers=True)
-    (subject,) = finder.find_subjects(report.results, list_triggers(report.results, report.known))
+    finder = SubjectFinder(
+        report.folder, report.metadata, commit_log.CommitLog(report.metadata.cells), has_workers=True
+    )
+    (subject,) = finder.find_subjects(report.results, report.known)
     assert subject.bisection.reason == subjects.WORKERS_REASON
 
 

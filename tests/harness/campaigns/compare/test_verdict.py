@@ -197,7 +197,7 @@ class TestMetrics:
         assert compare_measured_runs(fast, slow).message.startswith("Slower: p50 is between 17 % and 23 % slower: ")
         assert compare_measured_runs(slow, fast).message.startswith("Faster: p50 is between 15 % and 19 % faster: ")
         fast[0] = make_measured_run(STALE)
-        assert " %, but bug:no-dedup may fail less often" in compare_measured_runs(fast, slow).message
+        assert " % slower, but bug:no-dedup may fail less often" in compare_measured_runs(fast, slow).message
 
 
 class TestLimits:

@@ -1,0 +1,37 @@
+"""Finds the combinations of a night whose build does not start, and the commits that have come since it last did."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.campaigns.failure_groups import CampaignSummary
+from splitbrain.harness.campaigns.history.commits import CommitRange, find_commits_between
+from splitbrain.harness.campaigns.history.records import BrokenBuild, name_combinations
+from splitbrain.harness.campaigns.tallies import CampaignResults
+
+
+def list_broken_builds(
+    results: CampaignResults,
+    builds: Sequence[BuildIdentity],
+    earlier: Iterable[CampaignSummary],
+    ranges: Sequence[CommitRange],
+) -> Iterator[BrokenBuild]:
+    """`builds` has that of each cell, and `earlier` begins with the newest night."""
+    indexes = [index for index in range(len(results.cells)) if results.is_build_broken(index)]
+    nights, names = list(earlier) if indexes else [], name_combinations(results.cells)
+    all_ranges = [*(each for night in reversed(nights) for each in night.commit_ranges), *ranges]
+    for error in dict.fromkeys(results.tallies[index].start_error for index in indexes):
+        own = [index for index in indexes if results.tallies[index].start_error == error]
+        combination, build = names[own[0]], builds[own[0]]
+        worked = (
+            runs.identity
+            for night in nights
+            if not any(combination in each.combinations for each in night.broken_builds)
+            for runs in reversed(night.combinations)
+            if runs.combination == combination and runs.judged
+        )
+        last_good = next(worked, BuildIdentity())
+        commits = find_commits_between(all_ranges, last_good, build)
+        name = results.cells[own[0]].plan.target_name
+        yield BrokenBuild(name, build, [names[index] for index in own], error, last_good, commits)

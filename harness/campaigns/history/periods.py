@@ -1,0 +1,240 @@
+"""Splits the sightings of a failure into *periods*: each lasts from a first sighting until the failure is gone.
+
+A judged run is *clean* if it lacks the failure, although its combination has shown it and nothing has avoided it. Runs
+of a build that is known to have the failure are only *lucky*, and vouch for nothing. Clean runs are *convincing* if,
+at the rate that their combination has had, they would all have passed in less than one case of 20. For a failure in 5
+of 100 runs, that takes 60. So a rare failure does not seem new after each night that has missed it.
+
+| a sighting | belongs to |
+|---|---|
+| after clean runs that are not convincing | the same period |
+| after convincing ones, or after any if it had been marked as fixed | a new period |
+| in a combination that had stayed clean beyond chance while others failed | a new period beside the other one |
+| from which a bisection has found the clean builds to have the failure too | the same period after all |
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
+from splitbrain.harness.campaigns.bisection.record import Bisection
+from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
+from splitbrain.harness.campaigns.history.records import CombinationRuns
+from splitbrain.harness.campaigns.known_failures import KnownFailure
+from splitbrain.harness.campaigns.sightings import GroupStatus
+
+MAX_MISS_PROBABILITY = 0.05
+MAX_CHANCE_OF_GAP = 0.001  # A rare failure must not lose its past to each lucky night.
+
+
+class NightRuns(NamedTuple):
+    """What one night's runs of one combination and build say about a failure."""
+
+    number: int  # of the night, counted from the oldest
+    night: CampaignSummary
+    runs: CombinationRuns
+    failed: int
+    able: int  # the judged runs that could have shown it
+    group: GroupSummary | None  # None unless it was seen. An experiment can see what no run of the night has.
+
+    @property
+    def combination(self) -> str:
+        return self.runs.combination
+
+    @property
+    def build(self) -> BuildIdentity:
+        return self.runs.identity
+
+
+class StoredBisection(NamedTuple):
+    """The latest state of a bisection."""
+
+    bisection: Bisection
+    first_night: int
+    folder: str  # the name of the night that has stored this state
+
+
+@dataclass(eq=False)
+class Period:
+    """Its properties need `split_into_periods` to have finished."""
+
+    mark: KnownFailure | None  # that covers it today
+    timeline: Sequence[NightRuns]  # of all periods under that mark, the oldest first
+    sightings: list[NightRuns] = field(default_factory=list)
+    start_after: int = -1  # the night of the previous period's last sighting
+    end_before: float = math.inf  # the night of the next period's first sighting
+    bisections: list[StoredBisection] = field(default_factory=list)  # in the order in which they began
+
+    @property
+    def first(self) -> NightRuns:
+        return self.sightings[0]
+
+    @property
+    def last(self) -> NightRuns:
+        return self.sightings[-1]
+
+    @property
+    def group(self) -> GroupSummary:
+        assert self.last.group
+        return self.last.group
+
+    @property
+    def combinations(self) -> list[str]:
+        return list(dict.fromkeys(each.combination for each in self.sightings))
+
+    @property
+    def night_count(self) -> int:
+        return len({each.number for each in self.sightings})
+
+    @property
+    def is_return(self) -> bool:
+        return self.start_after >= 0
+
+    @property
+    def is_gone(self) -> bool:
+        return self.end_before < math.inf or bool(self.convincing_after)
+
+    @property
+    def gone_in(self) -> int | None:
+        """The night whose runs have shown that it is gone."""
+        return self.convincing_after[-1].number if self.convincing_after else None
+
+    @cached_property
+    def convincing_after(self) -> list[NightRuns]:
+        """The first clean runs that are convincing together, or none."""
+        clean = self.clean_after
+        prefixes = (clean[:end] for end in range(1, len(clean) + 1))
+        return next((each for each in prefixes if _is_convincing(each, self._rates)), [])
+
+    @cached_property
+    def clean_after(self) -> list[NightRuns]:
+        return self.list_clean(self.last.number, self.end_before, self._rates)
+
+    @cached_property
+    def clean_before(self) -> list[NightRuns]:
+        """Goes back until they are convincing, the newest first."""
+        clean: list[NightRuns] = []
+        for each in reversed(self.list_clean(self.start_after, self.first.number, self.combinations)):
+            if clean and clean[-1].number != each.number and _is_convincing(clean, self._rates):
+                break
+            clean.append(each)
+        return clean
+
+    @property
+    def has_clear_start(self) -> bool:
+        return _is_convincing(self.clean_before, self._rates)
+
+    @property
+    def lucky_runs_before(self) -> int:
+        earlier = self.select(self.start_after, self.first.number, self.combinations)
+        return sum(each.able for each in earlier if self._is_failing_build(each.build))
+
+    @property
+    def runs_during(self) -> list[NightRuns]:
+        return list(self.select(self.first.number - 1, self.last.number + 1, self.combinations))
+
+    @cached_property
+    def _rates(self) -> dict[str, float]:
+        return self.estimate_rates()
+
+    def find_bisection(self, *, is_rise: bool = False) -> StoredBisection | None:
+        own = (each for each in self.bisections if (each.bisection.status == GroupStatus.RISEN) == is_rise)
+        return next(reversed(list(own)), None)
+
+    def select(self, after: int, before: float, combinations: Iterable[str]) -> Iterator[NightRuns]:
+        names = set(combinations)
+        return (each for each in self.timeline if after < each.number < before and each.combination in names)
+
+    def list_clean(self, after: int, before: float, combinations: Iterable[str]) -> list[NightRuns]:
+        selected = (each for each in self.select(after, before, combinations) if each.able and not each.group)
+        return [each for each in selected if not self._is_failing_build(each.build)]
+
+    def estimate_rates(self) -> dict[str, float]:
+        """A kept scenario that has not run on a bad build has the rate that `shrink` has measured."""
+        rates = {
+            each.combination: _estimate_rate(*each.runs.recurrence)
+            for each in self.timeline
+            if each.runs.reproduces in self.group.all_signatures
+        }
+        during = self.runs_during
+        for name in self.combinations:
+            own = [each for each in during if each.combination == name]
+            rates[name] = _estimate_rate(max(1, sum(each.failed for each in own)), sum(each.able for each in own))
+        return rates
+
+    def _is_failing_build(self, build: BuildIdentity) -> bool:
+        return _is_exact(build) and any(each.build == build for each in self.sightings)
+
+
+def split_into_periods(
+    mark: KnownFailure | None, timeline: Sequence[NightRuns], bisections: Sequence[StoredBisection]
+) -> list[Period]:
+    older = {each.first_night for each in bisections if each.bisection.state == BisectionState.OLDER}
+    periods: list[Period] = []
+    for sighting in (each for each in timeline if each.group):
+        ended = [
+            each
+            for each in periods
+            if each.end_before == math.inf and sighting.number not in older and _has_ended(each, sighting)
+        ]
+        going_on = [each for each in periods if each.end_before == math.inf and each not in ended]
+        period = next((each for each in reversed(going_on) if sighting.combination in each.combinations), None)
+        if period is None and going_on and (sighting.number in older or not _has_spared(going_on[-1], sighting)):
+            period = going_on[-1]
+        if period is None:
+            for each in ended:
+                each.end_before = sighting.number
+            start_after = max((each.last.number for each in periods if each not in going_on), default=-1)
+            periods.append(period := Period(mark, timeline, start_after=start_after))
+        period.sightings.append(sighting)
+    return periods
+
+
+def _has_ended(period: Period, sighting: NightRuns) -> bool:
+    if sighting.number <= period.last.number + 1:
+        return False
+    rates = period.estimate_rates()
+    clean = _drop_build(period.list_clean(period.last.number, sighting.number, rates), sighting.build)
+    assert sighting.group
+    was_fixed = sighting.group.status == GroupStatus.BACK and period.group.status != GroupStatus.BACK
+    return (
+        bool(clean and was_fixed)
+        or _is_convincing(clean, rates)
+        or _compute_chance(clean, sighting) < MAX_CHANCE_OF_GAP
+    )
+
+
+def _has_spared(period: Period, sighting: NightRuns) -> bool:
+    """Returns whether the sighting's combination has lacked the failure while the period's had it."""
+    during = period.select(period.first.number - 1, sighting.number, [sighting.combination])
+    return _compute_chance(_drop_build(during, sighting.build), sighting) < MAX_MISS_PROBABILITY
+
+
+def _compute_chance(clean: Iterable[NightRuns], sighting: NightRuns) -> float:
+    """Returns the probability that, at one rate, all failures fall into the runs of the sighting."""
+    clean_count = sum(each.able for each in clean if each.combination == sighting.combination)
+    return (sighting.able / max(1, sighting.able + clean_count)) ** sighting.failed
+
+
+def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, float]) -> bool:
+    return math.prod((1 - rates.get(each.combination, 0)) ** each.able for each in clean) < MAX_MISS_PROBABILITY
+
+
+def _estimate_rate(failed: int, runs: int) -> float:
+    """One more run is assumed to pass, since one failure in one run does not show that all runs fail."""
+    return failed / (max(failed, runs) + 1)
+
+
+def _drop_build(runs: Iterable[NightRuns], build: BuildIdentity) -> list[NightRuns]:
+    return [each for each in runs if not (_is_exact(build) and each.build == build)]
+
+
+def _is_exact(build: BuildIdentity) -> bool:
+    """Many builds print one version, such as 0.1.0-dev."""
+    return bool(build) and not (build.dirty or build.version)

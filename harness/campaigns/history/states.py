@@ -1,0 +1,232 @@
+"""Says in which state each failure is after a night, and puts its life into words."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import StrEnum
+from typing import NamedTuple
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
+from splitbrain.harness.campaigns.bisection.record import Bisection
+from splitbrain.harness.campaigns.failure_groups import GroupSummary
+from splitbrain.harness.campaigns.history.commits import CommitRange
+from splitbrain.harness.campaigns.history.lives import Life
+from splitbrain.harness.campaigns.history.periods import NightRuns, Period
+from splitbrain.harness.campaigns.known_failures import TriageStatus
+from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.util.text import format_count, join_with_and
+
+MINUTE_LENGTH = len("2027-01-03 02:00")
+
+
+class State(StrEnum):
+    """The most urgent comes first."""
+
+    BACK_AFTER_FIX = "Back after a fix"
+    BACK = "Back"
+    NEW = "New"
+    NOT_FIXED = "Marked as fixed, but still there"
+    OPEN = "Still there"
+    RISEN = "Known, but more frequent"
+    KNOWN = "Known"
+    AWAITING = "Marked as fixed"  # since the latest night, which had it
+    UNSEEN = "Not seen"
+    GONE = "Gone"
+
+    @property
+    def fails_night(self) -> bool:
+        return self.rank <= State.RISEN.rank
+
+    @property
+    def rank(self) -> int:
+        return list(State).index(self)
+
+
+class FailureState(NamedTuple):
+    """A period of a life, as of the life's latest night. It is one row of a page."""
+
+    life: Life
+    period: Period
+
+    @property
+    def group(self) -> GroupSummary:
+        return self.period.group
+
+    @property
+    def is_marked_fixed(self) -> bool:
+        return self.period.mark is not None and self.period.mark.status == TriageStatus.FIXED
+
+    @property
+    def state(self) -> State:
+        period, status = self.period, self.group.status
+        if not self.life.is_seen_tonight(period):
+            return State.GONE if period.is_gone else State.UNSEEN
+        if self.is_marked_fixed:
+            if status != GroupStatus.BACK:
+                return State.AWAITING
+            return State.BACK_AFTER_FIX if period.is_return or period.night_count == 1 else State.NOT_FIXED
+        if period.mark:
+            return State.RISEN if status == GroupStatus.RISEN else State.KNOWN
+        if period.night_count > 1:
+            return State.OPEN
+        return State.BACK if period.is_return else State.NEW
+
+    @property
+    def label(self) -> str:
+        return "Fixed" if self.state is State.GONE and self.is_marked_fixed else self.state
+
+    @property
+    def tone(self) -> str:
+        """The outcome whose colour it has."""
+        if self.state.fails_night:
+            return "inconclusive" if self.group.is_unexplained else "violation"
+        return "pass" if self.state is State.GONE else "infrastructure"
+
+    @property
+    def bisection(self) -> Bisection | None:
+        stored = self.period.find_bisection(is_rise=self.state is State.RISEN)
+        return stored.bisection if stored else None
+
+    @property
+    def culprit(self) -> Suspect | None:
+        return self.bisection.culprit if self.bisection else None
+
+    @property
+    def tonight(self) -> list[NightRuns]:
+        count, period = len(self.life.nights), self.period
+        combinations = period.combinations if self.life.is_seen_tonight(period) else period.estimate_rates()
+        return list(period.select(count - 2, count, combinations))
+
+    @property
+    def is_news(self) -> bool:
+        """Whether tonight's runs have shown it, or have added to the evidence that it is gone."""
+        if self.state is State.GONE:
+            return self.period.gone_in == len(self.life.nights) - 1
+        return any(each.runs.judged or each.group for each in self.tonight)
+
+    @property
+    def commit_range(self) -> tuple[str, str] | None:
+        """Returns a good and a bad commit. It takes all the clean runs to vouch for a commit, so that is the oldest."""
+        good = [each.build.commit for each in self.period.clean_before if _is_commit(each.build)]
+        bad = [build.commit for build in self._first_builds if _is_commit(build)]
+        return (good[-1], bad[0]) if good and len(bad) == 1 else None
+
+    @property
+    def suspects(self) -> CommitRange | None:
+        """The commits since the last clean build, unless a bisection knows better."""
+        if self.commit_range is None or has_result(self.bisection):
+            return None
+        return self.life.find_commits(*map(BuildIdentity, self.commit_range))
+
+    @property
+    def fixes(self) -> CommitRange | None:
+        """The commits between the last sighting and the clean builds."""
+        clean = self.period.convincing_after
+        return self.life.find_commits(self.period.last.build, clean[-1].build) if clean else None
+
+    @property
+    def first_seen(self) -> str:
+        return self._format_night(self.period.first, self._first_builds)
+
+    @property
+    def last_without(self) -> str:
+        clean = self.period.clean_before
+        return self._format_night(clean[0], [clean[0].build]) if clean else ""
+
+    def describe_state(self) -> str:
+        """Returns the one fact that matters most now."""
+        if self.state in {State.GONE, State.UNSEEN}:
+            return self.describe_end()
+        if self.bisection and has_result(self.bisection):
+            return self.bisection.describe()
+        if self.state is State.RISEN:
+            return "".join(self.group.differences[-1:])
+        return self.describe_start()[0]
+
+    def describe_origin(self) -> list[str]:
+        """A bisection that has any result says more than the nights."""
+        bisection = self.bisection
+        if bisection is None:
+            return self.describe_start()
+        omitted = (f"also left: {each}" for each in bisection.omitted_commits)
+        return [*(() if has_result(bisection) else self.describe_start()), bisection.describe(), *omitted]
+
+    def describe_start(self) -> list[str]:
+        period = self.period
+        lines = [f"{'back' if period.is_return else 'first seen'} on {self.first_seen}"]
+        if lucky_runs := period.lucky_runs_before:
+            lines.append(f"{format_count(lucky_runs, 'earlier run')} of the same build did not show it")
+        if clean := period.clean_before:
+            when = "on" if len({each.number for each in clean}) == 1 else "up to"
+            doubt = "" if period.has_clear_start else ", too few to rule it out"
+            lines.append(f"not seen in {_count_able(clean)} {when} {self.last_without}{doubt}")
+        elif not lucky_runs:
+            lines.append("no night before that is known to have run the same combination, so it may be older")
+        return lines
+
+    def describe_end(self) -> str:
+        period, clean = self.period, self.period.clean_after
+        last_seen = f"last seen on {self._format_night(period.last, [period.last.build])}"
+        if convincing := period.convincing_after:
+            since = self._format_night(convincing[0], [convincing[0].build])
+            return f"gone since {since}: it was in {count_failed(period.runs_during)}, and in none of {_count_able(clean)} after that"
+        if clean:
+            return f"{last_seen}; not in {_count_able(clean)} since, too few to tell whether it is gone"
+        later = list(period.select(period.last.number, period.end_before, period.combinations))
+        if any(each.able for each in later):
+            return f"{last_seen}; not in {_count_able(later)} since, but those were of a build that has it"
+        return f"{last_seen}; {'the runs since have avoided it' if later else 'its combination has not run since'}"
+
+    @property
+    def _first_builds(self) -> list[BuildIdentity]:
+        first = (each for each in self.period.sightings if each.number == self.period.first.number)
+        return list(dict.fromkeys(each.build for each in first if each.build))
+
+    def _format_night(self, runs: NightRuns, builds: Iterable[BuildIdentity]) -> str:
+        """Shows the seconds only if a neighbouring night began in the same minute."""
+        began, nights = runs.night.began, self.life.nights[max(0, runs.number - 1) : runs.number + 2]
+        is_close = sum(each.began[:MINUTE_LENGTH] == began[:MINUTE_LENGTH] for each in nights) > 1
+        start = began if is_close else began[:MINUTE_LENGTH]
+        labels = [build.label for build in builds if build]
+        return f"{start} (build {join_with_and(labels)})" if labels else start
+
+
+def list_failures(lives: Iterable[Life]) -> list[FailureState]:
+    """Violations come before unexplained failures, and those whose commit is known first among them."""
+
+    def rank(failure: FailureState) -> tuple[object, ...]:
+        state, failed = failure.state, sum(each.failed for each in failure.tonight)
+        if state.fails_night:
+            return 0, failure.group.is_unexplained, failure.culprit is None, -failed, failure.life.signature
+        return state.rank, -failure.period.last.number, -failed, failure.life.signature
+
+    return sorted((FailureState(life, period) for life in lives for period in life.current_periods), key=rank)
+
+
+def list_events(life: Life) -> Iterator[str]:
+    """Yields the history of a life in a few lines, the oldest first."""
+    for failure in (FailureState(life, period) for period in life.periods):
+        period = failure.period
+        nights = f" in {period.night_count} nights" if period.night_count > 1 else ""
+        yield f"{failure.describe_start()[0]}, and in {count_failed(period.runs_during)}{nights}"
+        yield from (each.bisection.describe() for each in period.bisections if has_result(each.bisection))
+        if not life.is_seen_tonight(period):
+            yield failure.describe_end()
+
+
+def count_failed(runs: Sequence[NightRuns]) -> str:
+    """Returns a text such as "8 of 10 runs". As everywhere, only the runs with a verdict count."""
+    return f"{sum(each.failed for each in runs):,} of {format_count(sum(each.runs.judged for each in runs), 'run')}"
+
+
+def has_result(bisection: Bisection | None) -> bool:
+    return bisection is not None and bisection.state != BisectionState.IMPOSSIBLE
+
+
+def _count_able(runs: Iterable[NightRuns]) -> str:
+    return format_count(sum(each.able for each in runs), "run")
+
+
+def _is_commit(build: BuildIdentity) -> bool:
+    return bool(build.commit) and not build.dirty

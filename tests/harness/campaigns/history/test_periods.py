@@ -1,0 +1,176 @@
+"""Tests how the sightings of a failure fall into periods, what is said about those, and the charts that show them."""
+
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
+from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisections
+from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
+from splitbrain.harness.campaigns.history.commits import Commit, CommitRange
+from splitbrain.harness.campaigns.history.lives import derive_lives
+from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds
+from splitbrain.harness.campaigns.history.states import State, list_failures
+from splitbrain.harness.campaigns.history.trends import trace_failure_rate, trace_speed
+from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus
+from splitbrain.harness.campaigns.sightings import GroupStatus, Target
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.stats import Estimate
+
+STALE = "stale-read"
+POWER = ConditionSet(faults=("power",))
+
+
+def make_night(commit, failed=0, runs=50, combination="sim", began="2027-01-03 02:00:00", status="new", **fields):
+    identity = BuildIdentity(commit=commit.rstrip("+"), dirty=commit.endswith("+"))
+    failures = [((STALE,), failed)] * bool(failed)
+    counts = CombinationRuns(combination, "current", identity, runs, runs, failures, **{"avoiding": [], **fields})
+    sightings = {
+        "sightings": [Target("current").make_sighting(STALE, POWER)],
+        "sighting_counts": [{combination: failed}],
+    }
+    group = GroupSummary("id", STALE, [], GroupStatus(status), failed, Estimate(None), {}, [], "", [], "", **sightings)
+    return CampaignSummary(began, "", runs, [group] * bool(failed), commit, combinations=[counts])
+
+
+def join(one, other):
+    """Returns one night with the combinations of both."""
+    group, *_ = groups = [*one.groups, *other.groups]
+    group.sighting_counts[0].update(groups[-1].sighting_counts[0])
+    one.groups[:] = [group]
+    one.combinations.extend(other.combinations)
+    return one
+
+
+def follow(*nights, known=(), results=Path("/nowhere")):
+    """Takes the oldest night first, and returns the current periods."""
+    return list_failures(derive_lives(results, nights, known).values())
+
+
+def find(*earlier, tonight="bad", status="new"):
+    """`earlier` begins with the newest night."""
+    return follow(*reversed(earlier), make_night(tonight, 11, began="2027-01-03 02:00:30", status=status))[0]
+
+
+def test_only_a_night_that_ran_the_combination_vouches_for_its_build():
+    other = make_night("docker-only", combination="docker")
+    assert (find(other).last_without, find(other).commit_range) == ("", None)
+    assert "may be older" in find(other).describe_start()[-1]
+    assert find(other, make_night("good")).commit_range == ("good", "bad")
+
+
+def test_build_that_has_the_failure_is_never_called_free_of_it():
+    failure = find(make_night("bad"), make_night("good"))
+    assert (failure.period.lucky_runs_before, failure.commit_range) == (50, ("good", "bad"))
+    assert "bad" not in failure.last_without
+    assert follow(make_night("bad", 20), make_night("bad"))[0].state is State.UNSEEN
+
+
+def test_few_runs_vouch_only_together():
+    few = [make_night(commit, runs=8) for commit in ("c", "b", "a")]
+    assert (find(*few).commit_range, find(*few).period.has_clear_start) == (("b", "bad"), True)
+    assert "too few" in find(few[0]).describe_start()[-1]
+    assert "too few" not in find(*few).describe_start()[-1]
+
+
+@pytest.mark.parametrize("runs, status, first", [(2, "new", "old"), (50, "new", "bad"), (2, "back", "bad")])
+def test_gap_ends_a_period_only_if_it_is_no_luck(runs, status, first):
+    failure = find(make_night("gap", runs=runs), make_night("old", 9), status=status)
+    assert (failure.period.first.build.commit, failure.state) == (first, State.OPEN if first == "old" else State.BACK)
+
+
+def test_changed_files_are_no_end_of_a_bisection():
+    assert find(make_night("good+")).commit_range is None
+    assert find(make_night("good"), tonight="bad+").commit_range is None
+
+
+@pytest.mark.parametrize("began", ["2027-01-03 01:00:00", "2027-01-03 02:00:00"])
+def test_two_nights_of_one_day_are_told_apart_without_their_builds(began):
+    failure = find(make_night("", began=began), tonight="")
+    assert failure.last_without < failure.first_seen
+
+
+@pytest.mark.parametrize("runs, state", [(28, State.UNSEEN), (30, State.GONE)])
+def test_failure_is_gone_once_its_rate_would_have_shown_it_with_95_percent(runs, state):
+    (failure,) = follow(make_night("a", 5), make_night("b", runs=runs))
+    assert (failure.state, "too few" in failure.describe_end()) == (state, state is State.UNSEEN)
+
+
+def test_good_news_is_told_once_and_with_the_commits_in_between():
+    nights = make_night("a", 5), make_night("b", runs=20), make_night("c", runs=20)
+    for base, night in zip("ab", nights[1:], strict=True):
+        night.commit_ranges.append(CommitRange(base, night.folder, 1, (Commit(night.folder, "Fix", "Ann"),)))
+    (failure,) = follow(*nights)
+    assert (failure.is_news, [each.hash for each in failure.fixes.commits]) == (True, ["c", "b"])
+    assert not follow(*nights, make_night("d"))[0].is_news
+
+
+@pytest.mark.parametrize("avoided, state", [(POWER, State.UNSEEN), (ConditionSet(faults=("clock",)), State.GONE)])
+def test_failure_that_was_only_avoided_is_not_gone(avoided, state):
+    assert follow(make_night("a", 20), make_night("b", avoiding=[(avoided, 50)]))[0].state is state
+
+
+def test_failure_that_is_only_a_symptom_now_is_not_gone():
+    later = make_night("b")
+    later.symptoms.append(STALE)
+    assert follow(make_night("a", 20), later)[0].state is State.UNSEEN
+
+
+@pytest.mark.parametrize("signature, state", [(STALE, State.GONE), ("lost-update", State.UNSEEN)])
+def test_regression_counts_at_the_rate_that_shrinking_has_measured(signature, state):
+    regression = make_night("b", runs=7, combination="kept", reproduces=signature, recurrence=(8, 10))
+    assert follow(make_night("a", 1), regression)[0].state is state
+
+
+@pytest.mark.parametrize("clean_runs, count", [(50, 2), (3, 1)])
+def test_combination_that_was_spared_has_a_period_of_its_own(clean_runs, count):
+    first = join(make_night("a", 20), make_night("a", runs=clean_runs, combination="five"))
+    second = join(make_night("b", 20), make_night("b", 20, combination="five"))
+    assert len(follow(first, second)) == count
+
+
+@pytest.mark.parametrize("state, first", [(BisectionState.OLDER, "a"), (BisectionState.UNFINISHED, "c")])
+def test_bisection_that_finds_it_in_the_clean_build_joins_the_periods(tmp_path, state, first):
+    (tmp_path / "c").mkdir()
+    write_bisections(tmp_path / "c", [Bisection(state, "sim", STALE)])
+    (failure,) = follow(make_night("a", 5), make_night("b"), make_night("c", 5), results=tmp_path)
+    assert failure.period.first.build.commit == first
+
+
+@pytest.mark.parametrize(
+    "nights, state",
+    [
+        ([("a", 9, "new")], State.AWAITING),
+        ([("a", 9, "new"), ("b", 9, "back")], State.NOT_FIXED),
+        ([("a", 9, "new"), ("b", 0, "new"), ("c", 9, "back")], State.BACK_AFTER_FIX),
+    ],
+)
+def test_mark_of_a_fix_is_no_evidence(nights, state):
+    made = (make_night(commit, failed, status=status) for commit, failed, status in nights)
+    assert follow(*made, known=[KnownFailure(STALE, status=TriageStatus.FIXED)])[0].state is state
+
+
+def trace(*nights):
+    return [(bar.build, bar.text) for bar in trace_failure_rate("sim", nights).bars]
+
+
+def test_chart_has_a_bar_for_each_build_that_ran_the_combination():
+    nights = make_night("b", 10), make_night("b", 0), make_night("x", combination="docker"), make_night("a")
+    assert trace(*nights) == [("a", "0 of 50"), ("b", "10 of 100")]
+    assert trace(*nights[:2]) == [("01-03", "0 of 50"), ("01-03", "10 of 50")]
+    assert len(trace(make_night("b+"), make_night("b+"), make_night("a"))) == 3
+
+
+def test_speed_is_drawn_against_one_baseline_and_more_is_always_worse():
+    def compare(commit, baseline, throughput):
+        ratios = {"p50": Estimate(1.0, 0.9, 1.1), "throughput": Estimate(throughput, 0.4, 0.6), "cpu": Estimate(3.0)}
+        identity, limit = BuildIdentity(commit=commit), "p50=10%,throughput=10%"
+        compared = ComparedBuilds("sim", identity, baseline, BuildIdentity(), Outcome.PASS, "", ratios, limit, "")
+        return CampaignSummary("2027-01-03 02:00:00", "", 0, [], comparisons=[compared])
+
+    nights = [compare("c", "git:v2", 0.5), compare("b", "git:v1", 0.5), compare("a", "git:v2", 1.0)]
+    throughput, latency = trace_speed(nights[0].comparisons[0], nights)
+    assert [(bar.build, bar.text) for bar in throughput.bars] == [("a", "+0 %"), ("c", "+100 %")]
+    assert (throughput.is_bad(throughput.bars[-1]), latency.is_bad(latency.bars[-1])) == (True, False)
