@@ -102,12 +102,7 @@ def run_campaign(
     _warn_about_referenced_files(campaign, file, progress)
     cells = expand_campaign(campaign, file, campaign.name)
     stores = _inspect_stores(cells, progress)
-    built_cells = [cell for cell in cells if stores[_get_store_key(cell)] is not NOT_BUILT]
-    # Comparisons run at the end. A mistake in their settings must not go unnoticed for hours.
-    for cell in built_cells:
-        if cell.against:
-            validate_builds_and_make_run_plan(_build_comparison_spec(cell, out), progress)
-    _validate_cells(campaign.name, built_cells, stores)
+    _validate_cells(campaign.name, cells, stores, out, progress)
     digest = _compute_campaign_digest(cells, stores)
     if any(cell.plan != hide_plan_secrets(cell.plan) for cell in cells):
         # The adapters are loaded now, and what looked like a secret is a declared choice.
@@ -271,9 +266,19 @@ def _inspect_stores(cells: Sequence[Cell], progress: ProgressReporter) -> dict[S
     return stores
 
 
-def _validate_cells(campaign_name: str, cells: Sequence[Cell], stores: Mapping[StoreKey, CodeUnderTest]) -> None:
+def _validate_cells(
+    campaign_name: str,
+    cells: Sequence[Cell],
+    stores: Mapping[StoreKey, CodeUnderTest],
+    out: Path,
+    progress: ProgressReporter,
+) -> None:
     """Raises an error if a configuration cannot run on this machine, or names a fault that its adapter lacks."""
     for cell in cells:
+        if stores[_get_store_key(cell)] is NOT_BUILT:
+            continue
+        if cell.against:  # Comparisons run at the end. A mistake in their settings must not go unnoticed for hours.
+            validate_builds_and_make_run_plan(_build_comparison_spec(cell, out), progress)
         ensure_open_file_limit_suffices(cell.plan)
         if cell.scenario:  # It runs its recorded faults, whatever its plan names.
             continue

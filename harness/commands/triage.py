@@ -150,6 +150,10 @@ def list_or_mark_campaign_failures(
     _print_excused_crashes(summary, folder)
     for line in mark_lines:
         print_plain(line)
+    _print_next_steps(groups, folder, marker, known_file)
+
+
+def _print_next_steps(groups: Sequence[GroupSummary], folder: Path, marker: Marker, known_file: Path) -> None:
     for group in groups:
         if group.status == GroupStatus.RISEN:
             print_plain(f"to accept the new rate: {PROGRAM} triage {relative_to_cwd(folder)} --known {group.id}")

@@ -170,7 +170,8 @@ class FailureState(NamedTuple):
         last_seen = f"last seen on {self._format_night(period.last, [period.last.build])}"
         if convincing := period.convincing_after:
             since = self._format_night(convincing[0], [convincing[0].build])
-            return f"gone since {since}: it was in {count_failed(period.runs_during)}, and in none of {_count_able(clean)} after that"
+            before, after = count_failed(period.runs_during), _count_able(clean)
+            return f"gone since {since}: it was in {before}, and in none of {after} after that"
         if clean:
             return f"{last_seen}; not in {_count_able(clean)} since, too few to tell whether it is gone"
         later = list(period.select(period.last.number, period.end_before, period.combinations))

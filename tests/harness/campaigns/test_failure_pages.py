@@ -6,7 +6,6 @@ from pathlib import Path
 from urllib.parse import unquote
 
 import pytest
-from starlette.testclient import TestClient
 
 from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
@@ -15,6 +14,7 @@ from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.web.app import create_results_app
 from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, COMMIT_C, convert_to_release_1_2, play_night
+from tests.support.harness.web_server import serve_in_thread
 from tests.support.source_tree import ROOT
 
 
@@ -62,9 +62,9 @@ def test_links_survive_the_deletion_of_runs_and_work_in_serve(tmp_path):
     assert [link for link in links if not (page.parent / link).exists()] == []
     assert f"../{page.parent.name}/{page.name}" in list_links((later.folder / "index.html").read_text())
 
-    client = TestClient(create_results_app(tmp_path / "results"), base_url="http://localhost")
-    (served,) = (link for link in list_links(client.get("/nights").text) if "failures" in link)
-    assert client.get(served).text == page.read_text()
+    with serve_in_thread(create_results_app(tmp_path / "results")) as client:
+        (served,) = (link for link in list_links(client.get("/nights").text) if "failures" in link)
+        assert client.get(served).text == page.read_text()
 
 
 @pytest.mark.parametrize("failures, title", [(3, "Still there"), (0, "Gone")])
