@@ -29,7 +29,7 @@ from splitbrain.harness.campaigns.failure_groups import (
     read_campaign_summary,
 )
 from splitbrain.harness.campaigns.history.lives import Life
-from splitbrain.harness.campaigns.history.nights import read_earlier_nights
+from splitbrain.harness.campaigns.history.nights import read_earlier_nights, read_night
 from splitbrain.harness.campaigns.history.states import FailureState, State, count_failed, list_failures
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until
 from splitbrain.harness.campaigns.known_failures import (
@@ -129,7 +129,10 @@ def list_or_mark_campaign_failures(
     bisections = read_bisections(folder)
     lives = derive_lives_until(folder, outline.campaign, replace(summary, groups=groups), known)
     failures = [each for each in list_failures(lives.values()) if each.is_news]
-    _update_pages(folder, outline.campaign, lives.values(), has_new_marks=marker.has_changes)
+    if marker.has_changes or not all(
+        (folder.parent / name_failure_page(outline.campaign, key)).exists() for key in lives
+    ):
+        _update_pages(folder, outline.campaign, lives, known)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
         lists = {
@@ -168,14 +171,16 @@ def _print_next_steps(groups: Sequence[GroupSummary], folder: Path, marker: Mark
         print_lines_with_label("mark one", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
 
 
-def _update_pages(folder: Path, campaign: str, lives: Collection[Life], *, has_new_marks: bool) -> None:
-    """Only the latest night knows the failures' states. The results may belong to another user."""
+def _update_pages(folder: Path, campaign: str, lives: dict[str, Life], known: Sequence[KnownFailure]) -> None:
+    """`lives` end with the night in `folder`, but the pages show the latest state."""
     results = folder.parent
-    is_missing = not all((results / name_failure_page(campaign, life.id)).exists() for life in lives)
-    if (has_new_marks or is_missing) and list_campaign_folders(results, campaign)[-1:] == [folder]:
-        with contextlib.suppress(OSError):
-            write_failure_pages(results, campaign, lives, only_news=False)
-            write_atomically(results / NIGHTS_PAGE, render_nights_page(results))
+    nights = (read_night(each) for each in reversed(list_campaign_folders(results, campaign)))
+    latest = next((night for night in nights if night and night.ended), None)
+    if latest and latest.folder != folder.name:
+        lives = derive_lives_until(results / latest.folder, campaign, latest, known)
+    with contextlib.suppress(OSError):  # The results may belong to another user.
+        write_failure_pages(results, campaign, lives.values(), only_news=False)
+        write_atomically(results / NIGHTS_PAGE, render_nights_page(results))
 
 
 def find_campaign_folder(results: Path, name: str) -> Path:
@@ -192,7 +197,7 @@ def find_campaign_folder(results: Path, name: str) -> Path:
         candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:
         real_folders = [path for path in all_folders if not path.is_symlink()]
-        candidates = sorted(real_folders, key=lambda path: _read_outline_or_fail(path).began)[-1:]
+        candidates = sorted(real_folders, key=lambda path: (_read_outline_or_fail(path).began, path.name))[-1:]
     if not candidates:
         if name and all_folders:
             require_known_name("campaign", name, {path.name for path in all_folders})
