@@ -207,7 +207,7 @@ def _begin_search(
     good_end = find_good_end(tonight, earlier, GroupStatus.NEW)
     if good_end is None:
         return None
-    commits = [CommitEvidence(str(each), "") for each in range(int(good_end.commit), int(tonight.commit) + 1)]
+    commits = [CommitEvidence(str(each), "") for each in range(int(good_end), int(tonight.commit) + 1)]
     spec = FailureSearchSpec(older_prior=OLDER_PRIOR, usual_rate=tonight.least_rate)
     return FailureSearch(commits, BisectedFailure(Failure(signature)), [store], spec)
 

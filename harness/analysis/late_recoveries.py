@@ -148,9 +148,11 @@ def _iter_hangs(log: RunLog, service: ServiceLog) -> Iterator[Outage]:
             replies = service.select_between(*times)
             requests = [each for each in replies if (each.kind.is_read if is_read else each.kind.proves_updates)]
             for pause in iter_pauses(requests, replies, times, log.max_outage_ns):
-                if pause.has_ended and pause.held and pause.unserved_ns > log.max_outage_ns:
+                if pause.is_hang and pause.end_ns - pause.asked_ns > log.max_outage_ns:
                     subject = f"{'reads' if is_read else 'updates'} hung"
-                    delay = _make_delay(log, subject, pause.unserved, details=[pause.describe_requests()])
+                    delay = _make_delay(
+                        log, subject, (pause.asked_ns, pause.end_ns), details=[pause.describe_requests()]
+                    )
                     yield replace(delay, extent=Extent.READS if is_read else Extent.UPDATES)
 
 

@@ -47,6 +47,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, NETWORK_ERROR, is_routine_warning
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.answers import has_read_succeeded, is_normal_rejection, list_proving_updates
+from splitbrain.harness.record.calm_periods import has_fault_in_force
 from splitbrain.harness.record.client_errors import FailedOperation, list_most_frequent_errors
 from splitbrain.harness.record.fault_history import describe_fault_with_actual_target
 from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
@@ -102,6 +103,8 @@ def _make_finding(rule: str, lines: Sequence[str], outcome: Outcome = Outcome.VI
 
 
 def _describe_end(log: RunLog) -> str:
+    if has_fault_in_force(log):
+        return "at the end of the run"
     return "after all faults had healed" if log.schedule else "at the end of a run without faults"
 
 

@@ -17,6 +17,7 @@ from splitbrain.harness.analysis.service import Reply, find_most_frequent_error
 from splitbrain.harness.util.text import format_count
 
 MIN_REQUESTS = 3  # Clients with long timeouts send few requests.
+MIN_HELD_REQUESTS = 2
 MIN_HELD_SHARE = 1 / 3  # of the recovery timeout
 
 
@@ -26,6 +27,7 @@ class Pause(NamedTuple):
     failures: Sequence[Reply]  # in the order of their invocations
     has_ended: bool  # with a success, and not with its period
     held: Sequence[Reply] = ()  # until its end; listed only if it has outlasted the recovery timeout
+    asked_ns: int = 0  # Since then some request has nearly always been open.
 
     @property
     def length_ns(self) -> int:
@@ -37,11 +39,16 @@ class Pause(NamedTuple):
 
         Requests that were held until a fault was undone may have waited for a node that was out.
         """
-        if self.has_ended and self.held and len(self.held) + len(self.failures) >= MIN_REQUESTS:
-            return self.start_ns, self.end_ns
+        spans = [(self.start_ns, self.start_ns)]
+        if self.has_ended and self.is_hang:
+            spans.append((self.asked_ns, self.end_ns))
         if len(self.failures) >= MIN_REQUESTS:
-            return self.failures[0].invoked_ns, self.failures[-1].invoked_ns
-        return self.start_ns, self.start_ns
+            spans.append((self.failures[0].invoked_ns, self.failures[-1].invoked_ns))
+        return max(spans, key=lambda span: span[1] - span[0])
+
+    @property
+    def is_hang(self) -> bool:
+        return len(self.held) >= MIN_HELD_REQUESTS or (bool(self.held) and len(self.failures) >= MIN_REQUESTS)
 
     @property
     def unserved_ns(self) -> int:
@@ -71,7 +78,8 @@ def iter_pauses(
         start_ns = waiting[0].invoked_ns if waiting else end_ns
         is_held = end_ns - start_ns > timeout_ns and _list_held(inside, end_ns, timeout_ns)
         held = _list_held(list_witnesses(), end_ns, timeout_ns) if is_held else ()
-        return Pause(start_ns, end_ns, [each for each in waiting if each.error], has_ended, held)
+        asked_ns = _find_asked_ns(waiting, timeout_ns) if held else 0
+        return Pause(start_ns, end_ns, [each for each in waiting if each.error], has_ended, held, asked_ns)
 
     for at_ns, is_success, request in sorted(moments, key=lambda moment: moment[:2]):
         if not is_success:
@@ -95,6 +103,16 @@ def _select_inside(requests: Iterable[Reply], start_ns: int, end_ns: int) -> Ite
             yield request
         elif (resent_ns := 2 * start_ns - request.invoked_ns) < min(request.completed_ns, end_ns):
             yield replace(request, invoked_ns=resent_ns)
+
+
+def _find_asked_ns(requests: Sequence[Reply], timeout_ns: int) -> int:
+    """While no client asks, as between the demands of quiet steps, nothing is known about the store."""
+    since_ns = open_until_ns = requests[0].invoked_ns
+    for request in requests:
+        if request.invoked_ns > open_until_ns + MIN_HELD_SHARE * timeout_ns:
+            since_ns = request.invoked_ns
+        open_until_ns = max(open_until_ns, request.completed_ns)
+    return since_ns
 
 
 def _list_held(requests: Sequence[Reply], until_ns: int, timeout_ns: int) -> list[Reply]:

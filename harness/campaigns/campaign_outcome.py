@@ -169,7 +169,15 @@ class CampaignReport(msgspec.Struct, frozen=True):
             for each in self.broken_builds
             for name in each.combinations
         )
-        return [*(cell.label for cell in self.unrun_cells), *self.missing_repetitions, *self.early_stops, *broken]
+        uncompared = [cell for cell in self.metadata.cells if cell.against][len(self.compared) :] if self.ended else []
+        skipped = (f"the comparison of {cell.label} with {cell.against}" for cell in uncompared)
+        return [
+            *(cell.label for cell in self.unrun_cells),
+            *self.missing_repetitions,
+            *self.early_stops,
+            *broken,
+            *skipped,
+        ]
 
     @property
     def has_skipped_matrix(self) -> bool:
@@ -198,6 +206,8 @@ class CampaignReport(msgspec.Struct, frozen=True):
         outcomes += (judge_failure(is_unexplained=rise.is_unexplained) for rise in self.rises)
         if not self.ended or self.missing_clusters or self.has_skipped_matrix:
             outcomes.append(Outcome.INCONCLUSIVE)
+        if self.broken_builds:  # A mark of its exit does not make it tested.
+            outcomes.append(Outcome.INFRASTRUCTURE)
         return worst_outcome(outcomes)
 
     def decide_cell(self, cell_index: int) -> Outcome:

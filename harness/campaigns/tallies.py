@@ -20,6 +20,7 @@ from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.adapters.preparation.git_builds import CANNOT_BE_BUILT
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
@@ -29,6 +30,7 @@ from splitbrain.harness.config.rerun_command import format_rerun_command_outside
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import find_group_signature
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
@@ -214,6 +216,7 @@ class RunVerdict(NamedTuple):
     is_judged: bool
     signatures: tuple[str, ...]  # of its failures, with the store's prefix
     avoided: ConditionSet = ConditionSet()
+    is_cut_short: bool = False
 
 
 class CampaignResults:
@@ -274,11 +277,12 @@ class CampaignResults:
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds
         verdicts = self.verdicts.setdefault((result.cell, result.record.build_identity), Counter())
-        avoided = result.record.observation.avoided if result.record.observation else ConditionSet()
+        seen = result.record.observation or Observation("", ConditionSet())
+        is_cut_short = not (seen.is_complete and _has_started(result.record))
         self._count_start(tally, result)
         for row in result.rows:
             signatures = tuple(self.targets[result.cell].prefix + name for name in row.signatures)
-            verdicts[RunVerdict(row.classification.is_judged, signatures, avoided)] += 1
+            verdicts[RunVerdict(row.classification.is_judged, signatures, seen.avoided, is_cut_short)] += 1
             tally.outcomes[row.outcome] += 1
             tally.classes[row.classification] += 1
             tally.ok_operations += row.operations[0]
@@ -296,10 +300,10 @@ class CampaignResults:
 
     def _count_start(self, tally: CellTally, result: JobResult) -> None:
         record = result.record
-        if record.outcome == Outcome.PASS or any(record.operations.values()):
+        if _has_started(record):
             tally.has_started = True
         else:
-            tally.failed_starts += result.tries
+            tally.failed_starts += MAX_FAILED_STARTS if CANNOT_BE_BUILT in record.reasons[0] else 1
             tally.start_error = tally.start_error or record.reasons[0]
 
     def is_build_broken(self, cell_index: int) -> bool:
@@ -471,6 +475,10 @@ class CampaignResults:
         failed_runs = _count_runs(bucket for bucket in group.buckets if not bucket.is_from_experiment)
         # A symptom that is back also counts in the runs of experiments, which the total lacks.
         return wilson_interval(min(failed_runs, total_runs), total_runs)
+
+
+def _has_started(record: RunResult) -> bool:
+    return record.outcome == Outcome.PASS or any(record.operations.values())
 
 
 def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:

@@ -34,6 +34,8 @@ def merge_list_options(arguments: Sequence[str], parameters: Sequence[Any]) -> l
 
 
 def _add(earlier: str, value: str, placeholder: str) -> str:
-    """A plain number is no list, as in `--nodes 5`, and neither is `none`. There the last value counts."""
-    is_number = "|" in placeholder and "=" in placeholder and "=" not in earlier + value
-    return value if is_number or NONE in {earlier, value} else f"{earlier},{value}"
+    """`none` is no list. Of two values for one name the last counts, and so it does of two plain numbers."""
+    if NONE in {earlier, value}:
+        return value
+    names = {item.rpartition("=")[0] for item in value.split(",")} if "=" in placeholder else set()
+    return ",".join([*(item for item in earlier.split(",") if item.rpartition("=")[0] not in names), value])

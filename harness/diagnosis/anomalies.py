@@ -162,6 +162,7 @@ _OF_NODES = (
         follows_from=(*_DAMAGE, rules.VANISHED, *EXTRA_UPDATES),
     ),
     AnomalyType("liveness", "the cluster did not recover after the faults were healed"),
+    AnomalyType("liveness/reads/all", "the cluster served no reads"),
     AnomalyType("liveness/reads/node", "a node served no reads"),
     AnomalyType("liveness/reads/key", "a key could no longer be read"),
     AnomalyType("liveness/first-start", "the cluster did not come up after a crash in its first start"),

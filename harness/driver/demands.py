@@ -77,6 +77,7 @@ class _Wait:
     start_ns: int  # of the wait, or of its latest progress
     review_ns: int
     missing_updates: int = 0
+    earlier_ns: int = 0  # what it had waited before `start_ns`
     catch_up: CatchUp | None = None
     has_compared: bool = False
     has_read: bool = False
@@ -169,6 +170,7 @@ class Demands:
             self._review(wait, now_ns)
 
     def _restart(self, wait: _Wait, now_ns: int) -> None:
+        wait.earlier_ns += now_ns - wait.start_ns
         wait.start_ns, self._waited_ns = now_ns, self.measure_waited_ns(now_ns)
         wait.missing_updates = self.load.missing_updates
 
@@ -265,7 +267,7 @@ class Demands:
         if wait.fault_id:
             self.reply(wait.fault_id, is_met)
         else:
-            self._looked_ns += now_ns - wait.start_ns
+            self._looked_ns += wait.earlier_ns + now_ns - wait.start_ns
 
     def cancel(self) -> None:
         if self._wait and self._wait.catch_up:

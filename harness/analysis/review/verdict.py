@@ -98,7 +98,7 @@ def review_run(log: RunLog, found: Detections) -> Review:
     unreviewed, review.findings = review.findings, []
     for finding in unreviewed:
         review.add(*blame_machine(log, finding))
-    findings = [finding for outcome in Outcome for finding in review.findings if finding.outcome == outcome]
+    findings = sorted(review.findings, key=lambda each: (list(Outcome).index(each.outcome), not each.is_failure))
     review.failures = list(dict.fromkeys(convert_violations_to_failure_records([*findings, *review.symptoms])))
     # A crash that was excused is a violation after all if its node has stayed down.
     violations = {(finding.node, compute_finding_signature(finding)) for finding in findings if finding.is_violation}

@@ -1,6 +1,6 @@
 """Chooses the good end of a night's bisection from the builds of earlier nights.
 
-A build without the failure may just have had too few runs. It *counts as good* if chance would seldom have put so many
+A build without the failure may just have had too few runs. It counts as good if chance would seldom have put so many
 of the failures into the later builds' runs. The clean runs of later builds count for it too, since they would be bad if
 it were. If no build gets that far, the oldest clean one is the best guess. The search checks its good end either way.
 
@@ -42,15 +42,10 @@ class BuildRuns(NamedTuple):
         return BuildRuns(other.commit, self.failed + other.failed, self.judged + other.judged)
 
 
-class GoodEnd(NamedTuple):
-    commit: str
-    counts_as_good: bool
-
-
 NO_RUNS = BuildRuns("", 0, 0)
 
 
-def find_good_end(tonight: BuildRuns, earlier: Iterable[BuildRuns], status: GroupStatus) -> GoodEnd | None:
+def find_good_end(tonight: BuildRuns, earlier: Iterable[BuildRuns], status: GroupStatus) -> str | None:
     """`earlier` has one combination's runs in each night, the newest first. Returns None if no build is clean."""
     bad, clean = tonight, NO_RUNS
     for commit, nights in groupby((night for night in earlier if night.judged), key=lambda night: night.commit):
@@ -61,10 +56,10 @@ def find_good_end(tonight: BuildRuns, earlier: Iterable[BuildRuns], status: Grou
         if commit != tonight.commit and (is_rarer or not build.failed):
             clean = clean.add(build)
             if _compute_chance(bad, clean) <= MAX_CHANCE:
-                return GoodEnd(commit, counts_as_good=True)
+                return build.commit
         else:
             bad, clean = bad.add(clean).add(build), NO_RUNS
-    return GoodEnd(clean.commit, counts_as_good=False) if clean.judged else None
+    return clean.commit if clean.judged else None
 
 
 def _compute_chance(bad: BuildRuns, clean: BuildRuns) -> float:

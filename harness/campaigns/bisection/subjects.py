@@ -213,7 +213,7 @@ class SubjectFinder:
                 good_end = find_good_end(runs, earlier, status)
                 if good_end is None:
                     raise UsageError(NO_GOOD_BUILD_REASON)
-                bisection = _add_range(bisection, history, good_end.commit, runs.commit)
+                bisection = _add_range(bisection, history, good_end, runs.commit)
             except (UsageError, ClusterError) as error:
                 impossible = impossible or Subject(_make_impossible(bisection, error), bucket.cell)
                 continue

@@ -21,6 +21,7 @@ from splitbrain.harness.campaigns.history.records import CombinationRuns, covers
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.diagnosis.conditions import Condition
+from splitbrain.harness.diagnosis.failure import Failure
 
 FindMark = Callable[[TargetSighting], KnownFailure | None]
 
@@ -97,21 +98,22 @@ def _match_groups(latest: GroupSummary, nights: Sequence[CampaignSummary]) -> It
     """In a night without a group of its own, the failure may be a form of another one."""
     former = {each.failure.signature_in_1_3 for each in latest.sightings if each.failure.signature == latest.signature}
 
-    @cache
-    def is_same(signature: str, *, is_earlier_release: bool) -> bool:
-        is_former = signature in former or covers_signature(signature, latest.signature)
-        return covers_signature(latest.signature, signature) or (is_earlier_release and is_former)
+    covers = cache(covers_signature)
+
+    def is_same(seen: Failure, group: GroupSummary) -> bool:
+        """Release 1.3 and earlier, whose groups have no counts, had other and wider names for some failures."""
+        if not group.sighting_counts and (seen.signature in former or covers(seen.signature, latest.signature)):
+            return True
+        names = seen.all_signatures if not latest.sighting_counts else [seen.signature]
+        return any(covers(latest.signature, name) for name in names)
 
     for number, night in enumerate(nights):
         if own := next((group for group in night.groups if group.id == latest.id), None):
             yield _Match(number, own, list(range(len(own.sightings))))
             continue
         for group in night.groups:
-            is_old = not group.sighting_counts
-            if any(is_same(name, is_earlier_release=is_old) for name in group.all_signatures):
-                names = enumerate(each.failure.signature for each in group.sightings)
-                if positions := [index for index, name in names if is_same(name, is_earlier_release=is_old)]:
-                    yield _Match(number, group, positions)
+            if positions := [index for index, each in enumerate(group.sightings) if is_same(each.failure, group)]:
+                yield _Match(number, group, positions)
 
 
 def _split_by_mark(matches: Sequence[_Match], find_mark: FindMark) -> dict[KnownFailure | None, list[_Match]]:
@@ -149,7 +151,7 @@ def _count_runs(nights: Sequence[CampaignSummary], matches: Sequence[_Match]) ->
             counts[0] = [(own[0].group, 0)]
         for runs, seen in zip(combinations, counts, strict=True):
             failed = min(sum(count for _, count in seen), runs.count_failed(signatures)) if seen else 0
-            able = 0 if is_hidden else max(failed, runs.count_unavoided(common))
+            able = 0 if is_hidden else max(failed, runs.count_able(signatures, common))
             yield NightRuns(number, night, runs, failed, able, seen[0][0] if seen else None)
 
 

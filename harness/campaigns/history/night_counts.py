@@ -14,13 +14,17 @@ from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.compare.metrics import METRICS
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
-from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
+from splitbrain.harness.campaigns.history.records import (
+    CombinationRuns,
+    ComparedBuilds,
+    HamperedRuns,
+    name_combinations,
+)
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, RunVerdict
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.stats import Estimate
 
@@ -62,16 +66,14 @@ def count_combinations(metadata: CampaignMetadata, results: CampaignResults) -> 
 def _count_verdicts(
     combination: str, build: str, identity: BuildIdentity, verdicts: Counter[RunVerdict], scenario_cell: Cell | None
 ) -> CombinationRuns:
-    failures, avoiding = Counter[tuple[str, ...]](), Counter[ConditionSet]()
+    failures, hampered = Counter[tuple[str, ...]](), []
     for verdict, count in verdicts.items():
         if verdict.signatures:
             failures[verdict.signatures] += count
-        if verdict.is_judged and verdict.avoided:
-            avoiding[verdict.avoided] += count
+        if verdict.is_judged and (verdict.avoided or verdict.is_cut_short):
+            hampered.append(HamperedRuns(verdict.signatures, verdict.avoided, verdict.is_cut_short, count))
     judged = sum(count for verdict, count in verdicts.items() if verdict.is_judged)
-    runs = CombinationRuns(
-        combination, build, identity, verdicts.total(), judged, failures.most_common(), avoiding.most_common()
-    )
+    runs = CombinationRuns(combination, build, identity, verdicts.total(), judged, failures.most_common(), hampered)
     if scenario_cell and (kept := _read_kept_failure(scenario_cell.scenario)).signature:
         return replace(runs, reproduces=Target.of(scenario_cell.plan).prefix + kept.signature, recurrence=kept.recurs)
     return runs

@@ -1,9 +1,10 @@
 """Splits the sightings of a failure into *periods*: each lasts from a first sighting until the failure is gone.
 
-A judged run is *clean* if it lacks the failure, although its combination has shown it and nothing has avoided it. Runs
-of a build that is known to have the failure are only *lucky*, and vouch for nothing. Clean runs are *convincing* if,
-at the rate that their combination has had, they would all have passed in less than one case of 20. For a failure in 5
-of 100 runs, that takes 60. So a rare failure does not seem new after each night that has missed it.
+A judged run is *clean* if it lacks the failure, although its combination has shown it, and nothing has avoided it or
+ended the run early. Runs of a build that is known to have the failure are only *lucky*, and vouch for nothing. Clean
+runs are *convincing* if, at an unchanged rate, chance would put all failures into the other runs in less than one case
+of 20. That is Fisher's exact test, which allows for how little a few failures say about the rate: after 8 failures in
+10 runs it takes 3 clean runs, after 5 in 100 it takes 81, and after 1 in 20 it takes 381.
 
 | a sighting | belongs to |
 |---|---|
@@ -16,6 +17,7 @@ of 100 runs, that takes 60. So a rare failure does not seem new after each night
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -29,7 +31,7 @@ from splitbrain.harness.campaigns.history.records import CombinationRuns
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus
 
-MAX_MISS_PROBABILITY = 0.05
+MAX_CHANCE = 0.05
 MAX_CHANCE_OF_GAP = 0.001  # A rare failure must not lose its past to each lucky night.
 
 
@@ -50,6 +52,15 @@ class NightRuns(NamedTuple):
     @property
     def build(self) -> BuildIdentity:
         return self.runs.identity
+
+    @property
+    def rates(self) -> dict[str, Rate]:
+        return {self.combination: Rate(self.failed, self.able)}
+
+
+class Rate(NamedTuple):
+    failed: int
+    runs: int
 
 
 class StoredBisection(NamedTuple):
@@ -140,8 +151,8 @@ class Period:
         return list(self.select(self.first.number - 1, self.last.number + 1, self.combinations))
 
     @cached_property
-    def _rates(self) -> dict[str, float]:
-        return self.estimate_rates()
+    def _rates(self) -> dict[str, Rate]:
+        return self.count_by_combination()
 
     def find_bisection(self, *, is_rise: bool = False) -> StoredBisection | None:
         own = (each for each in self.bisections if (each.bisection.status == GroupStatus.RISEN) == is_rise)
@@ -155,17 +166,15 @@ class Period:
         selected = (each for each in self.select(after, before, combinations) if each.able and not each.group)
         return [each for each in selected if not self._is_failing_build(each.build)]
 
-    def estimate_rates(self) -> dict[str, float]:
-        """A kept scenario that has not run on a bad build has the rate that `shrink` has measured."""
-        rates = {
-            each.combination: _estimate_rate(*each.runs.recurrence)
-            for each in self.timeline
-            if each.runs.reproduces in self.group.all_signatures
-        }
+    def count_by_combination(self) -> dict[str, Rate]:
+        """A kept scenario also has the runs with which `shrink` has measured its rate."""
+        kept = (each for each in self.timeline if each.runs.reproduces in self.group.all_signatures)
+        rates = {each.combination: Rate(*each.runs.recurrence) for each in kept}
         during = self.runs_during
         for name in self.combinations:
-            own = [each for each in during if each.combination == name]
-            rates[name] = _estimate_rate(max(1, sum(each.failed for each in own)), sum(each.able for each in own))
+            own, earlier = [each for each in during if each.combination == name], rates.get(name, Rate(0, 0))
+            failed, runs = sum(each.failed for each in own), sum(each.able for each in own)
+            rates[name] = Rate(earlier.failed + max(1, failed), earlier.runs + max(1, runs))
         return rates
 
     def _is_failing_build(self, build: BuildIdentity) -> bool:
@@ -199,36 +208,40 @@ def split_into_periods(
 def _has_ended(period: Period, sighting: NightRuns) -> bool:
     if sighting.number <= period.last.number + 1:
         return False
-    rates = period.estimate_rates()
+    rates = period.count_by_combination()
     clean = _drop_build(period.list_clean(period.last.number, sighting.number, rates), sighting.build)
     assert sighting.group
     was_fixed = sighting.group.status == GroupStatus.BACK and period.group.status != GroupStatus.BACK
     return (
         bool(clean and was_fixed)
         or _is_convincing(clean, rates)
-        or _compute_chance(clean, sighting) < MAX_CHANCE_OF_GAP
+        or _compute_chance(clean, sighting.rates) < MAX_CHANCE_OF_GAP
     )
 
 
 def _has_spared(period: Period, sighting: NightRuns) -> bool:
     """Returns whether the sighting's combination has lacked the failure while the period's had it."""
     during = period.select(period.first.number - 1, sighting.number, [sighting.combination])
-    return _compute_chance(_drop_build(during, sighting.build), sighting) < MAX_MISS_PROBABILITY
+    return _is_convincing(_drop_build(during, sighting.build), sighting.rates)
 
 
-def _compute_chance(clean: Iterable[NightRuns], sighting: NightRuns) -> float:
-    """Returns the probability that, at one rate, all failures fall into the runs of the sighting."""
-    clean_count = sum(each.able for each in clean if each.combination == sighting.combination)
-    return (sighting.able / max(1, sighting.able + clean_count)) ** sighting.failed
+def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> bool:
+    return _compute_chance(clean, rates) < MAX_CHANCE
 
 
-def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, float]) -> bool:
-    return math.prod((1 - rates.get(each.combination, 0)) ** each.able for each in clean) < MAX_MISS_PROBABILITY
+def _compute_chance(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> float:
+    clean_counts: Counter[str] = Counter()
+    for each in clean:
+        clean_counts[each.combination] += each.able
+    log_chance = 0.0
+    for name, (failed, runs) in rates.items():
+        total = runs + clean_counts[name]
+        log_chance += _log_falling_factorial(runs, failed) - _log_falling_factorial(total, failed)
+    return math.exp(log_chance)
 
 
-def _estimate_rate(failed: int, runs: int) -> float:
-    """One more run is assumed to pass, since one failure in one run does not show that all runs fail."""
-    return failed / (max(failed, runs) + 1)
+def _log_falling_factorial(n: int, k: int) -> float:
+    return math.lgamma(n + 1) - math.lgamma(max(0, n - k) + 1)
 
 
 def _drop_build(runs: Iterable[NightRuns], build: BuildIdentity) -> list[NightRuns]:

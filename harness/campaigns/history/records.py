@@ -25,6 +25,15 @@ from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count
 
 
+class HamperedRuns(msgspec.Struct, frozen=True):
+    """Judged runs that could not have shown every failure."""
+
+    signatures: tuple[str, ...]
+    avoided: ConditionSet  # by the search
+    is_cut_short: bool
+    count: int
+
+
 class CombinationRuns(msgspec.Struct, frozen=True):
     """One night's runs of one combination on one build. A build that changes during the night gives two of these."""
 
@@ -34,8 +43,7 @@ class CombinationRuns(msgspec.Struct, frozen=True):
     runs: int
     judged: int  # the runs that passed or had a failure
     failures: list[tuple[tuple[str, ...], int]]  # the signatures of a run, with the number of such runs
-    # The judged runs in which the search has avoided known failures, by what it has left out. Not known before 1.4.
-    avoiding: list[tuple[ConditionSet, int]] | None = None
+    hampered: list[HamperedRuns] | None = None  # Release 1.3 and earlier did not record them.
     reproduces: str = ""  # the signature that its scenario was kept for
     recurrence: tuple[int, int] = (0, 0)  # how often that scenario had failed by then, and how often it had run
 
@@ -51,11 +59,13 @@ class CombinationRuns(msgspec.Struct, frozen=True):
             if any(covers_signature(name, signature) for name in seen for signature in signatures)
         )
 
-    def count_unavoided(self, conditions: frozenset[Condition]) -> int:
-        """Returns the number of judged runs that were not kept from any of these conditions."""
-        if self.avoiding is None:
+    def count_able(self, signatures: set[str], conditions: frozenset[Condition]) -> int:
+        """Returns the number of judged runs that had this failure, or were not kept from it and its conditions."""
+        if self.hampered is None:
             return 0 if CHAOS in self.combination and " on sim" not in self.combination else self.judged
-        return self.judged - sum(count for avoided, count in self.avoiding if not conditions.isdisjoint(avoided))
+        without = (each for each in self.hampered if signatures.isdisjoint(each.signatures))
+        kept = (each for each in without if each.is_cut_short or not conditions.isdisjoint(each.avoided))
+        return self.judged - sum(each.count for each in kept)
 
 
 class BrokenBuild(msgspec.Struct, frozen=True):

@@ -95,7 +95,7 @@ class FailureState(NamedTuple):
     @property
     def tonight(self) -> list[NightRuns]:
         count, period = len(self.life.nights), self.period
-        combinations = period.combinations if self.life.is_seen_tonight(period) else period.estimate_rates()
+        combinations = period.combinations if self.life.is_seen_tonight(period) else period.count_by_combination()
         return list(period.select(count - 2, count, combinations))
 
     @property
@@ -171,7 +171,12 @@ class FailureState(NamedTuple):
         if convincing := period.convincing_after:
             since = self._format_night(convincing[0], [convincing[0].build])
             before, after = count_failed(period.runs_during), _count_able(clean)
-            return f"gone since {since}: it was in {before}, and in none of {after} after that"
+            parts = [f"gone since {since}: it was in {before}, and in none of {after} after that"]
+            if period.last.build and period.last.build == convincing[0].build:
+                parts.append("the build has the same name as before")
+            if unrun := [name for name in period.combinations if all(each.combination != name for each in clean)]:
+                parts.append(f"not tested since: {join_with_and(unrun)}")
+            return "; ".join(parts)
         if clean:
             return f"{last_seen}; not in {_count_able(clean)} since, too few to tell whether it is gone"
         later = list(period.select(period.last.number, period.end_before, period.combinations))

@@ -16,6 +16,7 @@ from itertools import combinations
 from random import Random
 
 from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.faults.admin.members import MEMBERS
 from splitbrain.harness.faults.compound.fault_injection_interface import ClusterControls, Injection
 from splitbrain.harness.faults.compound.records import CompoundParameters
 from splitbrain.harness.faults.recording.recorder import StepStart
@@ -437,7 +438,8 @@ class Script:
         self.track(injection, f"asked {leader} to hand over to {heir}", "stopped waiting for the transfer")
 
     def remove_member(self, node: str) -> ActiveInjection:
-        step = self.controls.steps.begin(Effect.ADMIN, [node], f"{node} was asked to leave the cluster")
+        text = f"{node} was asked to leave the cluster"
+        step = self.controls.steps.begin(Effect.ADMIN, [node], text, fault_type=MEMBERS.name)
         injection = self.controls.remove_member(node)
         injection = injection.after_undo(partial(self._record_request, node, "join the cluster again"))
         return self.track_injection(step, injection, f"began to remove {node}", f"began to add {node}")

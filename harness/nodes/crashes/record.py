@@ -13,7 +13,7 @@ from enum import IntEnum, StrEnum
 import msgspec
 
 # Only its number tells one such assertion from all others, as in MongoDB.
-NUMBERED_ASSERTION = re.compile(r'(?i:fatal assertion)(?:[ :#]+|.*?"msgid": ?)(\d+)')
+NUMBERED_ASSERTION = re.compile(r'(?i:fatal assertion)(?:[ :#]+|.*?"msgid": ?)(\d+)\b(?! ?[-+<>=!])')
 
 
 class CrashKind(StrEnum):

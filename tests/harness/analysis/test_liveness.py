@@ -7,6 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.pauses import iter_pauses
+from splitbrain.harness.analysis.service import Reply, Service
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import (
     CONFLICT_FIELD,
@@ -182,6 +184,19 @@ def test_hang_counts_although_its_requests_succeed(start, end, outcome):
     analysis = analyze_run(record(hang(start, end), seconds=14))
     assert analysis.outcome == outcome
     assert {compute_finding_signature(each) for each in analysis.findings if each.is_failure} <= {"liveness/slow"}
+
+
+def test_hang_counts_if_the_next_fault_ends_it_or_if_the_clients_are_few():
+    assert analyze_run(record(hang(4.1, 12), (kill(3, 4), kill(11.9, 13, 2)), seconds=20)).outcome == "violation"
+    assert analyze_run(record(hang(4.1, 12), seconds=20, clients=2)).outcome == "violation"
+
+
+def test_time_without_requests_is_no_hang():
+    def make(start, end, error=None):
+        return Reply(Service(is_read=True), (), round(start * SECOND), round(end * SECOND), None, "n1", error)
+
+    requests = [make(0, 0.1, "no"), make(0.1, 0.2, "no"), make(20, 21.1), make(20, 21.1)]
+    assert max(each.unserved_ns for each in iter_pauses(requests, requests, (0, 30 * SECOND), 3 * SECOND)) < 2 * SECOND
 
 
 def test_store_that_always_takes_long_does_not_hang():

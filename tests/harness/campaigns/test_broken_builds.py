@@ -6,10 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.outcome import Check, Outcome
 from tests.support.harness import failing_store
+from tests.support.harness.fake_campaign import INFRASTRUCTURE_PROBLEM, make_result_with_findings, run_fake_campaign
 from tests.support.harness.scripted_bisection import commit_all, create_repository
-
-pytestmark = pytest.mark.slow
 
 ADAPTER = """
 import sys
@@ -47,6 +50,22 @@ time = 10
 """
 
 
+def test_mark_of_an_exit_does_not_pass_a_build_that_never_starts(tmp_path):
+    exited = Finding(Outcome.VIOLATION, Check.EXIT, part="bad flag", evidence="n1 exited")
+    write_known_failures(tmp_path / "known.toml", [KnownFailure("exit/bad flag")])
+    campaign = Campaign("x", (Matrix(seeds="1..20"),))
+    report = run_fake_campaign(tmp_path, lambda plan, *_: make_result_with_findings(plan, exited), campaign)
+    assert (report.results.run_count, report.outcome) == (3, Outcome.INFRASTRUCTURE)
+
+
+def test_one_seed_that_cannot_start_does_not_end_its_combination(tmp_path):
+    def run(plan, *_):
+        return make_result_with_findings(plan, *[INFRASTRUCTURE_PROBLEM] * (plan.seed == 1))
+
+    assert run_fake_campaign(tmp_path, run, Campaign("x", (Matrix(seeds="1..5"),), retries=2)).results.run_count == 5
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line, title, error",
     [

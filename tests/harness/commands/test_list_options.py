@@ -14,6 +14,7 @@ from splitbrain.harness.__main__ import build_app
         ("run --workload set --workload append", "workload", "set,append"),
         ("run --nodes app=3 --nodes db=1", "nodes", "app=3,db=1"),
         ("compare a b --limit 10% --limit reads=5%", "limit", "10%,reads=5%"),
+        ("run --nodes app=3,db=1 --nodes app=5", "nodes", "db=1,app=5"),
         ("run --nodes 3 --nodes 5", "nodes", "5"),
         ("run --faults none --faults kill", "faults", "kill"),
         ("run --build a --build b", "build", "b"),

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
@@ -10,7 +11,7 @@ from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisec
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.history.commits import Commit, CommitRange
 from splitbrain.harness.campaigns.history.lives import derive_lives
-from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds
+from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, HamperedRuns
 from splitbrain.harness.campaigns.history.states import State, list_failures
 from splitbrain.harness.campaigns.history.trends import trace_failure_rate, trace_speed
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus
@@ -26,7 +27,7 @@ POWER = ConditionSet(faults=("power",))
 def make_night(commit, failed=0, runs=50, combination="sim", began="2027-01-03 02:00:00", status="new", **fields):
     identity = BuildIdentity(commit=commit.rstrip("+"), dirty=commit.endswith("+"))
     failures = [((STALE,), failed)] * bool(failed)
-    counts = CombinationRuns(combination, "current", identity, runs, runs, failures, **{"avoiding": [], **fields})
+    counts = CombinationRuns(combination, "current", identity, runs, runs, failures, **{"hampered": [], **fields})
     sightings = {
         "sightings": [Target("current").make_sighting(STALE, POWER)],
         "sighting_counts": [{combination: failed}],
@@ -92,7 +93,7 @@ def test_two_nights_of_one_day_are_told_apart_without_their_builds(began):
     assert failure.last_without < failure.first_seen
 
 
-@pytest.mark.parametrize("runs, state", [(28, State.UNSEEN), (30, State.GONE)])
+@pytest.mark.parametrize("runs, state", [(39, State.UNSEEN), (40, State.GONE)])
 def test_failure_is_gone_once_its_rate_would_have_shown_it_with_95_percent(runs, state):
     (failure,) = follow(make_night("a", 5), make_night("b", runs=runs))
     assert (failure.state, "too few" in failure.describe_end()) == (state, state is State.UNSEEN)
@@ -109,7 +110,31 @@ def test_good_news_is_told_once_and_with_the_commits_in_between():
 
 @pytest.mark.parametrize("avoided, state", [(POWER, State.UNSEEN), (ConditionSet(faults=("clock",)), State.GONE)])
 def test_failure_that_was_only_avoided_is_not_gone(avoided, state):
-    assert follow(make_night("a", 20), make_night("b", avoiding=[(avoided, 50)]))[0].state is state
+    assert (
+        follow(
+            make_night("a", 20), make_night("b", hampered=[HamperedRuns((), avoided, is_cut_short=False, count=50)])
+        )[0].state
+        is state
+    )
+
+
+def test_runs_that_another_failure_has_ended_early_show_nothing():
+    later = make_night("b", hampered=[HamperedRuns(("exit",), ConditionSet(), is_cut_short=True, count=50)])
+    assert follow(make_night("a", 20), later)[0].state is State.UNSEEN
+
+
+def test_one_sighting_says_little_about_the_rate():
+    assert follow(make_night("a", 1, runs=20), make_night("b", runs=200))[0].state is State.UNSEEN
+
+
+def test_failure_that_this_release_has_renamed_is_not_gone():
+    old, new = make_night("a", 20), make_night("b", 20)
+    old.groups[0].sighting_counts.clear()
+    (sighting,) = new.groups[0].sightings
+    renamed = replace(sighting, failure=replace(sighting.failure, signature="other", signature_in_1_3=STALE))
+    new.groups[0] = replace(new.groups[0], id="other", signature="other", sightings=[renamed])
+    new.combinations[0].failures[:] = [(("other",), 20)]
+    assert [(each.life.id, each.state) for each in follow(old, new)] == [("other", State.OPEN)]
 
 
 def test_failure_that_is_only_a_symptom_now_is_not_gone():

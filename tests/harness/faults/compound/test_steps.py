@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.majorities import list_majority_periods
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Failure
@@ -128,3 +129,12 @@ def test_run_of_a_search_ends_at_its_first_unmarked_anomaly(tmp_path, stops, mar
     )
     result = run_plan(plan, SilentProgress(), report=False, stops_at_anomaly=stops, known=list(map(Failure, marks)))
     assert (result.outcome, result.observation.has_stopped_early) == (Outcome.VIOLATION, has_stopped)
+
+
+def test_node_that_a_move_removes_is_out_like_one_that_is_down(tmp_path):
+    plan = Plan(
+        cluster="sim", nodes=3, seconds=20.0, rate=30.0, faults=("compound:interrupted-join",), out=str(tmp_path)
+    )
+    log = read_run_log(Path(run_plan(plan, SilentProgress(), report=False).run))
+    removals = [each for each in list_majority_periods(log) if each.describe().endswith("asked to leave the cluster")]
+    assert any(each.is_clean and len(each.steps) == 1 for each in removals)
