@@ -18,6 +18,8 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.util.stats import Estimate
+
 ROOT = Path(__file__).resolve().parents[1]
 GIBIBYTE = 2**30
 
@@ -83,3 +85,13 @@ def describe_revision() -> str:
     if revision.returncode != 0:
         return "unknown"
     return revision.stdout.strip() + (" with changes" if changes.stdout.strip() else "")
+
+
+def format_failure_rate(rate: Estimate) -> str:
+    """Formats a rate with its confidence interval, for example "25 % [11, 47]"."""
+    if rate.value is None or rate.low is None or rate.high is None:
+        return "-"
+    value, low, high = (
+        f"{100 * share:.0f}" if share > 0.1 else f"{100 * share:.2g}" for share in (rate.value, rate.low, rate.high)
+    )
+    return f"{value} % [{low}, {high}]"

@@ -19,9 +19,9 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from benchmarks.figures import format_failure_rate
 from benchmarks.scripted_stores import PLAN, REQUESTS, TRIGGERS, VARIED, Bug, draw_schedule, draw_store, name_faults
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
-from splitbrain.harness.campaigns.failure_groups import format_failure_rate
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.marking import Marker

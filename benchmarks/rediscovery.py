@@ -13,8 +13,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.figures import format_heading
-from splitbrain.harness.campaigns.failure_groups import format_failure_rate
+from benchmarks.figures import format_failure_rate, format_heading
 from splitbrain.harness.util.stats import wilson_interval
 from tests.support.document_runner import PageRunner, Status
 from tests.support.document_steps import PAGES, list_commands

@@ -274,13 +274,3 @@ def list_campaign_folders(results: Path, name: str) -> list[Path]:
 def list_earlier_campaign_folders(folder: Path, name: str) -> list[Path]:
     folders = list_campaign_folders(folder.parent, name)
     return folders[: folders.index(folder)] if folder in folders else []
-
-
-def format_failure_rate(rate: Estimate) -> str:
-    """Formats a rate with its confidence interval, for example "25 % [11, 47]"."""
-    if rate.value is None or rate.low is None or rate.high is None:
-        return "-"
-    value, low, high = (
-        f"{100 * share:.0f}" if share > 0.1 else f"{100 * share:.2g}" for share in (rate.value, rate.low, rate.high)
-    )
-    return f"{value} % [{low}, {high}]"

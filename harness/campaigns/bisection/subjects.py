@@ -188,13 +188,9 @@ class SubjectFinder:
         if stored and (previous := self._carry_over(stored.bisection, self._folder.parent / stored.folder)):
             is_tonight = stored.folder == self._folder.name
             return previous if is_seen or is_tonight or previous.bisection.is_open else None
-        status = (
-            GroupStatus.RISEN
-            if failure.state is State.RISEN
-            else GroupStatus.BACK
-            if failure.is_marked_fixed
-            else GroupStatus.NEW
-        )
+        status = GroupStatus.BACK if failure.is_marked_fixed else GroupStatus.NEW
+        if failure.state is State.RISEN:
+            status = GroupStatus.RISEN
         impossible = None
         for bucket in buckets:
             cell = self._metadata.cells[bucket.cell]
