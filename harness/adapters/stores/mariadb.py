@@ -11,6 +11,8 @@ one, and Debian's Galera library otherwise.
 
 from __future__ import annotations
 
+import os
+import shutil
 import time
 from collections.abc import Mapping, Sequence
 from functools import cached_property
@@ -68,6 +70,14 @@ def uuid(number: int) -> str:
     The number also appears in the UUID's first field, because Galera's log shows only that field.
     """
     return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
+
+
+def require_transfer_tools(prefix: str) -> None:
+    """Without them, a node that has fallen behind aborts at each start, and the store would be blamed."""
+    path = os.pathsep.join([f"{prefix}/bin", *os.get_exec_path()])
+    for names, package in (("mariadb-backup", "mariabackup"), "mariadb-backup"), (("socat",), "socat"):
+        if not any(shutil.which(name, path=path) for name in names):
+            raise FileNotFoundError(f"Galera needs {names[0]} to let a node rejoin: install the package {package}")
 
 
 class MariaDBSession(Session):
@@ -146,6 +156,8 @@ class MariaDB(OptionalVariedSql, SupportsReadiness):
         return {"basedir": str(prefix), "provider": str(provider) if provider.is_file() else PROVIDER}
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
+        if len(nodes) > 1 and "basedir" in self.settings:
+            require_transfer_tools(self.settings["basedir"])
         settings: dict[str, Any] = {
             "user": "root",  # Without this option, mariadbd refuses to run as root.
             "datadir": node.data / "db",

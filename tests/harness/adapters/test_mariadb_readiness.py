@@ -17,7 +17,7 @@ DESYNCING_ADAPTER = """
 # /// script
 # dependencies = ["pymysql>=1.1"]
 # ///
-from splitbrain.harness.adapters.stores.mariadb import MariaDB
+from splitbrain.harness.adapters.stores.mariadb import MariaDB, require_transfer_tools
 
 
 class Desyncing(MariaDB):
@@ -46,3 +46,13 @@ def test_a_node_that_is_not_synced_is_not_ready(tmp_path: Path) -> None:
         invoke("write", "x", 0)
         while invoke("read", "x") != "ready":
             time.sleep(0.1)
+
+
+def test_missing_tool_for_state_transfers_is_named_before_the_store_can_be_blamed(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    (tmp_path / "bin").mkdir()
+    for name, package in ("mariabackup", "mariadb-backup"), ("socat", "socat"):
+        with pytest.raises(FileNotFoundError, match=f"install the package {package}"):
+            require_transfer_tools(str(tmp_path))
+        (tmp_path / "bin" / name).touch(mode=0o755)
+    require_transfer_tools(str(tmp_path))
