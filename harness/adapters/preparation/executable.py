@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -33,3 +34,10 @@ def find_installation_prefix(program: str, settings: Mapping[str, Any]) -> Path 
     if path is None or settings.get("cluster") != "local":
         return None
     return Path(path).resolve().parent.parent
+
+
+def require_program(names: Sequence[str], prefix: str, reason: str) -> None:
+    """Raises `FileNotFoundError` unless PATH or the installation at `prefix` has a program by one of these names."""
+    path = os.pathsep.join([f"{prefix}/bin", *os.get_exec_path()])
+    if not any(shutil.which(name, path=path) for name in names):
+        raise FileNotFoundError(f"install {names[0]}: {reason}")

@@ -11,8 +11,6 @@ one, and Debian's Galera library otherwise.
 
 from __future__ import annotations
 
-import os
-import shutil
 import time
 from collections.abc import Mapping, Sequence
 from functools import cached_property
@@ -23,7 +21,7 @@ from pymysql.connections import Connection
 from pymysql.constants import CLIENT, ER
 
 from splitbrain.harness.adapters.api import Node, NotDone, RolledBack, readiness_check
-from splitbrain.harness.adapters.preparation.executable import find_installation_prefix
+from splitbrain.harness.adapters.preparation.executable import find_installation_prefix, require_program
 from splitbrain.harness.adapters.protocols.administration import SupportsReadiness
 from splitbrain.harness.adapters.sql.dialect import Binding
 from splitbrain.harness.adapters.sql.harmless import HARMLESS_SQL_REQUESTS
@@ -45,6 +43,10 @@ SYNCED = "4"  # This value of `wsrep_local_state` means that a node has caught u
 #
 # On later starts, the script asks InnoDB for the last replicated transaction and passes it to the server, as Debian's
 # service does.
+#
+# It also puts the first list of members back, so that a cluster whose nodes were all down waits until all are back.
+# Galera's own list would not do: an orderly shutdown deletes it, and the manual then has an operator start the cluster.
+# The first line stays, because Galera counts the node's restarts in it.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
 if [ ! -e started ]; then
@@ -53,6 +55,7 @@ if [ ! -e started ]; then
   cp grastate.dat gvwstate.dat db && touch started
   exec $server
 fi
+{ grep -hs ^my_uuid db/gvwstate.dat gvwstate.dat | head -1; tail -n +2 gvwstate.dat; } > view && mv view db/gvwstate.dat
 position=$($server --wsrep-recover --log-error=$PWD/recovery.log
   sed -n 's/.*Recovered position: *//p' recovery.log | tail -1)
 exec $server ${position:+--wsrep-start-position=$position}
@@ -70,14 +73,6 @@ def uuid(number: int) -> str:
     The number also appears in the UUID's first field, because Galera's log shows only that field.
     """
     return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
-
-
-def require_transfer_tools(prefix: str) -> None:
-    """Without them, a node that has fallen behind aborts at each start, and the store would be blamed."""
-    path = os.pathsep.join([f"{prefix}/bin", *os.get_exec_path()])
-    for names, package in (("mariadb-backup", "mariabackup"), "mariadb-backup"), (("socat",), "socat"):
-        if not any(shutil.which(name, path=path) for name in names):
-            raise FileNotFoundError(f"Galera needs {names[0]} to let a node rejoin: install the package {package}")
 
 
 class MariaDBSession(Session):
@@ -157,7 +152,9 @@ class MariaDB(OptionalVariedSql, SupportsReadiness):
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         if len(nodes) > 1 and "basedir" in self.settings:
-            require_transfer_tools(self.settings["basedir"])
+            # Without these, a node that has fallen behind aborts at each start, and the store would be blamed.
+            for names in ("mariadb-backup", "mariabackup"), ("socat",):
+                require_program(names, self.settings["basedir"], "Galera needs it to let a node rejoin")
         settings: dict[str, Any] = {
             "user": "root",  # Without this option, mariadbd refuses to run as root.
             "datadir": node.data / "db",

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.adapters.preparation.executable import require_program
 from splitbrain.harness.testing import Recorder, start_cluster_from_mark
 from tests.support.harness.installed_stores import skip_unless_installed
 
@@ -17,7 +18,7 @@ DESYNCING_ADAPTER = """
 # /// script
 # dependencies = ["pymysql>=1.1"]
 # ///
-from splitbrain.harness.adapters.stores.mariadb import MariaDB, require_transfer_tools
+from splitbrain.harness.adapters.stores.mariadb import MariaDB
 
 
 class Desyncing(MariaDB):
@@ -48,11 +49,11 @@ def test_a_node_that_is_not_synced_is_not_ready(tmp_path: Path) -> None:
             time.sleep(0.1)
 
 
-def test_missing_tool_for_state_transfers_is_named_before_the_store_can_be_blamed(tmp_path, monkeypatch):
+def test_missing_tool_is_named_and_may_have_its_older_name(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")
+    require = partial(require_program, ("mariadb-backup", "mariabackup"), str(tmp_path), "nodes need it")
+    with pytest.raises(FileNotFoundError, match="install mariadb-backup: nodes need it"):
+        require()
     (tmp_path / "bin").mkdir()
-    for name, package in ("mariabackup", "mariadb-backup"), ("socat", "socat"):
-        with pytest.raises(FileNotFoundError, match=f"install the package {package}"):
-            require_transfer_tools(str(tmp_path))
-        (tmp_path / "bin" / name).touch(mode=0o755)
-    require_transfer_tools(str(tmp_path))
+    (tmp_path / "bin/mariabackup").touch(mode=0o755)
+    require()

@@ -144,6 +144,18 @@ def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: RunCli,
     assert any("mariabackup SST completed on joiner" in log for log in logs)
 
 
+@pytest.mark.extra("mariadb")
+@pytest.mark.slow
+def test_mariadb_comes_back_after_all_nodes_have_shut_down(splitbrain: RunCli, tmp_path: Path) -> None:
+    prepare_or_skip("mariadb")
+    system = ("--system", "mariadb", "--set", "snapshot=ON", "--set", "sync=1", "--nodes", "3")
+    load = ("--faults", "stop:all", "--rate", "100", "--time", "15", "--seed", "1", "--out", str(tmp_path))
+    process = splitbrain("run", *system, *load)
+    assert process.returncode in {0, 3}, process.stdout  # A busy machine may make the run inconclusive.
+    logs = [log.read_text(errors="replace") for log in tmp_path.glob("runs/*/nodes/*/stderr.log")]
+    assert [log.count("ready for connections") > 1 for log in logs] == [True] * 3
+
+
 def test_an_ovsdb_error_keeps_its_message(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
