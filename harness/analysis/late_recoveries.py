@@ -165,7 +165,10 @@ def _iter_late_parts(log: RunLog, slump: Slump, *, has_ended: bool) -> Iterator[
         has_answered_first = index == 0 and slump.last_answer_ns >= period.start_ns
         # If the store had served in this period, the outage began with its first failure, and not with the heal.
         first_ns = next((reply.invoked_ns for reply in replies if reply.error is not None), 0)
-        find_late = partial(_find_late_time, log, slump, max(period.restart_ns, first_ns if has_answered_first else 0))
+        # If no client has asked in time, as between quiet steps, the store may have been ready all along.
+        was_unasked = replies[0].invoked_ns > period.restart_ns + log.max_outage_ns
+        start_ns = max(period.restart_ns, first_ns if has_answered_first or was_unasked else 0)
+        find_late = partial(_find_late_time, log, slump, start_ns)
         if not (late := find_late(replies)):
             continue
         shown = [reply for reply in replies if late[0] <= reply.invoked_ns <= late[1]]

@@ -158,6 +158,20 @@ def unreachable(node):
     return OperationAttempt(node, error="connect-failed", sent=False)
 
 
+@pytest.mark.parametrize("failing_seconds, is_late", [(0.5, False), (3, True)])
+def test_time_in_which_no_client_asked_is_no_outage(failing_seconds, is_late):
+    asked = HEAL_SECONDS + TIMEOUT_SECONDS + 1
+    log = record(Store(fail_at_n2(error, asked, asked + failing_seconds)), seconds=14)
+    invoked_seconds, kept = {}, []
+    for event in log.history:
+        if event["type"] == "invoke":
+            invoked_seconds[event["process"]] = event["t"] / SECOND
+        if not HEAL_SECONDS - 0.5 < invoked_seconds.get(event["process"], 0) < asked or event["f"] == "read":
+            kept.append(event)
+    log.history = kept
+    assert any("updates failed at n2" in each.evidence for each in analyze_run(log).findings) == is_late
+
+
 def test_correct_store_passes_without_further_load():
     log = record(Store(fail_share(1, kinds=("read", "write", "cas"), start=HEAL_SECONDS - 1, end=HEAL_SECONDS + 0.5)))
     assert analyze_run(log).outcome == "pass"
