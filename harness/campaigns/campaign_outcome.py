@@ -331,7 +331,7 @@ def _find_first_start_crash(example: FailureExample) -> str | None:
 def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: Sequence[str]) -> str:
     """Names the other groups with the same example run. One bug often causes several errors."""
     run = group.best_bucket.example.run
-    others = [other.id for other in report.groups if other is not group and other.best_bucket.example.run == run]
+    others = [other.id for other in report.groups if other.id != group.id and other.best_bucket.example.run == run]
     cause = "; ".join(evidence) or "not known"
     return f"{cause}; the same run also shows {join_with_and(others)}" if run and others else ""
 

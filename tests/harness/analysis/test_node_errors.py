@@ -36,13 +36,14 @@ def test_logged_error_names_the_node_the_time_and_how_to_ignore_it(run):
     run.write_output("n2", 6.5, NIL)
     run.write_output("n1", 9, NIL)
     (finding,) = run.analyze_findings()
+    pattern = r"panic: runtime error: invalid memory address or nil pointer dereference.*\smain.apply"
     assert format_finding_for_terminal(finding) == [
         "safety: log: n2 logged an error at 6.5 s",
         "`panic: runtime error: invalid memory address or nil pointer dereference`",
         "in main.apply",
         "logged 2 times in this run, by n1, n2",
         "its log: nodes/n2/stderr.log",
-        "if this error is harmless, add 'main.apply' to `log_ignore` in the adapter",
+        f"if this error is harmless, add {pattern!r} to `log_ignore` in the adapter",
     ]
     assert "\n" not in format_finding_as_line(finding)
 

@@ -133,10 +133,10 @@ def make_exit(error: str, evidence: str = "n1 exited") -> Finding:
     return Finding(Outcome.VIOLATION, Check.EXIT, part=error, evidence=evidence)
 
 
-@pytest.mark.parametrize("count, open_count", [(3, 3), (4, 0)])
-def test_page_folds_many_new_failures(tmp_path: Path, count: int, open_count: int) -> None:
-    report = run_campaign_with_findings(tmp_path, [make_exit(f"signal {number}") for number in range(count)])
-    assert (report.folder / "index.html").read_text().count('class="failure" open') == open_count
+def test_page_links_to_the_page_of_each_new_failure(tmp_path: Path) -> None:
+    report = run_campaign_with_findings(tmp_path, [make_exit(f"signal {number}") for number in range(4)])
+    page = (report.folder / "index.html").read_text()
+    assert [f'failures/{group.id}.html"' in page for group in report.groups] == [True] * 4
 
 
 def test_page_replays_a_run_of_a_search_with_a_budget(tmp_path: Path) -> None:

@@ -35,7 +35,8 @@ def test_each_figure_is_measured(tmp_path, splitbrain, cluster):
     assert set(gaps["kind"]) == {"longest", "leader-kill"}
     assert kill["nodes_killed"] == 1
     assert kill["start_s"] >= 3
-    assert 0.05 < kill["seconds"] <= figures["longest_without_ok_write"] + 0.001  # No election is faster.
+    # No election is faster. The leader's last acknowledgment may arrive after its kill, and split the gap in two.
+    assert 0.05 < kill["seconds"] <= 2 * figures["longest_without_ok_write"] + 0.001
 
     assert set(latency["phase"]) == {"all", "before", "during", "after"}
     assert (latency["p50_ms"] > 0).all()

@@ -141,7 +141,7 @@ def test_bug_report_is_found_once_with_its_stack_frame(tmp_path, report, frame):
     (error,) = scan_log_content(tmp_path, f"starting\n{report}serving\n")
     assert (find_logged_frame(error), error.pattern.may_be_deliberate) == (frame, False)
     assert error.crash.message in " ".join(report.split())
-    assert re.search(suggest_ignore_pattern(error), f"{error.crash.site} {error.crash.message}")
+    assert re.search(suggest_ignore_pattern(error), f"{error.crash.message}\n{error.crash.location}")
 
 
 @pytest.mark.parametrize("report", ABORT_REPORTS)

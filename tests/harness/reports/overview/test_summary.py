@@ -156,7 +156,7 @@ def test_further_crash_is_named_with_its_error(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "process, in_terminal, in_files", [(49, "9 as process 49", "client 9 as process 49"), (9, "9", "process 9")]
+    "process, in_terminal, in_files", [(49, "9 as process 49", "client 9 as process 49"), (9, "9", "client 9")]
 )
 def test_client_with_a_new_process_number_is_shown_with_both(tmp_path, capsys, process, in_terminal, in_files):
     folder = write_black_box_run(tmp_path, STALE_READ_AT_N1)
