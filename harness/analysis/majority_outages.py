@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from operator import attrgetter
 
 from splitbrain.harness.analysis.majorities import MajorityPeriod, list_majority_periods, name_absence
 from splitbrain.harness.analysis.outages import Absence, Extent, Outage
@@ -62,13 +61,14 @@ class MajorityService:
         return is_seen and (len(keys) >= MIN_FAILED_KEYS or not keys.isdisjoint(self._served_keys.get(absence, ())))
 
     def find_longest_pause(self, period: MajorityPeriod, node: str = "") -> Pause:
-        """That of the updates, or of the reads at this node."""
+        """That of the updates, or of the reads at this node. One that proves an outage comes first."""
         if (period.start_ns, node) not in self._pauses:
             times = period.start_ns, period.end_ns
             inside = (each for each in self._service.select_between(*times) if self._is_inside(period, each))
             others = (each for each in inside if node in {"", each.node})
             pauses = iter_pauses(self._select(period, node), others, times, self._log.max_outage_ns)
-            self._pauses[period.start_ns, node] = max(pauses, key=attrgetter("length_ns"))
+            longest = max(pauses, key=lambda pause: (pause.unserved_ns > self._log.max_outage_ns, pause.length_ns))
+            self._pauses[period.start_ns, node] = longest
         return self._pauses[period.start_ns, node]
 
     def has_served_updates(self, period: MajorityPeriod, start_ns: int, end_ns: int) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from splitbrain.harness.analysis.pauses import MIN_HELD_REQUESTS, iter_long_pauses
 from splitbrain.harness.analysis.service import ServiceLog
 from splitbrain.harness.analysis.slumps import MIN_FAILED_UPDATES, Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -23,6 +24,7 @@ MIN_SILENT_REQUESTS = 3  # A healthy node may let a request or two time out, as 
 def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
     yield from _describe_failing_operations(log)
     yield from _describe_unjudged_slumps(log, slumps)
+    yield from _describe_unproved_hang(log, slumps.service)
     yield from _describe_unreadable_responses(log)
     yield from _describe_silence_after_write_errors(log, slumps.service)
     for step in log.faults.steps:
@@ -61,6 +63,18 @@ def _describe_unjudged_slumps(log: RunLog, slumps: SlumpDetector) -> Iterator[st
             )
     for streak in slumps.list_stuck_keys():
         yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"
+
+
+def _describe_unproved_hang(log: RunLog, service: ServiceLog) -> Iterator[str]:
+    """Requests that fail in the end, by a timeout or by the next fault, may have been lost on their way."""
+    pauses = [each for each in iter_long_pauses(log, service) if len(each[1].failures) >= MIN_HELD_REQUESTS]
+    if pauses:
+        is_read, pause = max(pauses, key=lambda each: each[1].length_ns)
+        yield (
+            f"not judged: no {'read' if is_read else 'update'} succeeded for {pause.length_ns / SECOND:.1f} s without a"
+            f" fault, from {pause.start_ns / SECOND:.1f} s on, while the clients waited for requests that then failed;"
+            " the store may have hung, and a shorter timeout lets them ask again"
+        )
 
 
 def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:

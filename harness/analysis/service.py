@@ -104,7 +104,7 @@ class ServiceLog:
 
     def __init__(self, log: RunLog) -> None:
         self.replies: list[Reply] = []  # in the order of their completion
-        self.longest_answer_ns = 0  # of any request
+        self.longest_request_ns = 0
         self._log = log
         self._invocations: dict[int, Event] = {}
         self._periods: list[CalmPeriod] = []
@@ -122,8 +122,7 @@ class ServiceLog:
             return None
         reply = _make_reply(invocation, event, self._find_period(invocation["t"], event["t"]))
         self.replies.append(reply)
-        if reply.error is None:
-            self.longest_answer_ns = max(self.longest_answer_ns, reply.completed_ns - reply.invoked_ns)
+        self.longest_request_ns = max(self.longest_request_ns, reply.completed_ns - reply.invoked_ns)
         if not reply.is_final:
             self._count_joint_answers(reply)
         return reply
@@ -134,11 +133,11 @@ class ServiceLog:
         return (each for reply in replies for each in reply.at_nodes if each.node == node) if node else replies
 
     def select_between(self, start_ns: int, end_ns: int) -> list[Reply]:
-        """Returns the replies that came in that time, and the later answers to requests that were open at its end."""
+        """Returns the replies that came in that time, and the later ones to requests that were open at its end."""
         key = attrgetter("completed_ns")
         first, last = bisect_left(self.replies, start_ns, key=key), bisect_right(self.replies, end_ns, key=key)
-        later = self.replies[last : bisect_right(self.replies, end_ns + self.longest_answer_ns, key=key)]
-        return self.replies[first:last] + [each for each in later if each.error is None and each.invoked_ns < end_ns]
+        later = self.replies[last : bisect_right(self.replies, end_ns + self.longest_request_ns, key=key)]
+        return self.replies[first:last] + [each for each in later if each.invoked_ns < end_ns]
 
     def has_served_jointly(self, service: Service) -> bool:
         """Returns whether all nodes of that node's role have served at the same time.

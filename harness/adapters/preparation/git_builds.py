@@ -36,7 +36,6 @@ REUSED_SUFFIX = "-reused"
 # Of the working trees that this process, or the one that has forked it, has built; by their workspace.
 _built_digests: dict[Path, str] = {}
 
-
 CANNOT_BE_BUILT = "cannot be built"
 
 
@@ -248,7 +247,7 @@ def _run_build_command(
             check=False,
         )
     except OSError as error:
-        raise UsageError(f"{target} cannot be built: `{command}` in {folder}: {error.strerror}") from error
+        raise UsageError(f"{target} {CANNOT_BE_BUILT}: `{command}` in {folder}: {error.strerror}") from error
     if process.returncode:
         summary = f"{target} {CANNOT_BE_BUILT}: `{command}` ended with {process.returncode} in {folder}"
         output = process.stdout.decode(errors="replace").rstrip().splitlines()

@@ -205,12 +205,36 @@ def test_hang_counts_if_the_next_fault_ends_it_or_if_the_clients_are_few():
     assert analyze_run(record(hang(4.1, 12), seconds=20, clients=2)).outcome == "violation"
 
 
-def test_time_without_requests_is_no_hang():
+def hang_until_killed(start, end):
+    store = hang(start, end)
+    store.misbehave = lambda _, node, seconds: error(node, "connection reset") if start <= seconds < end else None
+    return store
+
+
+@pytest.mark.parametrize("start, has_caveat", [(6, True), (10.5, False)])
+def test_hang_whose_requests_fail_with_the_next_kill_leaves_a_caveat(start, has_caveat):
+    analysis = analyze_run(record(hang_until_killed(start, 12.1), (kill(3, 4), kill(12, 13, 2)), seconds=20))
+    assert analysis.outcome == "pass"
+    assert any("may have hung" in caveat for caveat in analysis.caveats) == has_caveat
+
+
+@pytest.mark.parametrize(
+    "failed_seconds, held_seconds, is_outage",
+    [
+        pytest.param([0, 0.1], [20, 20], False, id="held after a silence"),
+        pytest.param([0, 0.1, 20, 20.5], [], False, id="failed around a silence"),
+        pytest.param([0, 0.1, 20, 21, 23.5], [], True, id="failed after a silence"),
+        pytest.param([0, 2, 4], [], True, id="few requests"),
+        pytest.param([0, 5, 10, 15, 20], [], True, id="rare requests"),
+    ],
+)
+def test_silence_is_no_outage(failed_seconds, held_seconds, is_outage):
     def make(start, end, error=None):
         return Reply(Service(is_read=True), (), round(start * SECOND), round(end * SECOND), None, "n1", error)
 
-    requests = [make(0, 0.1, "no"), make(0.1, 0.2, "no"), make(20, 21.1), make(20, 21.1)]
-    assert max(each.unserved_ns for each in iter_pauses(requests, requests, (0, 30 * SECOND), 3 * SECOND)) < 2 * SECOND
+    requests = [make(at, at + 0.1, "no") for at in failed_seconds] + [make(at, at + 1.1) for at in held_seconds]
+    pauses = iter_pauses(requests, requests, (0, 30 * SECOND), 3 * SECOND)
+    assert any(each.unserved_ns > 3 * SECOND for each in pauses) == is_outage
 
 
 def test_store_that_always_takes_long_does_not_hang():

@@ -7,7 +7,7 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
-from tests.harness.analysis.test_liveness import Store, error, fail_share, hang, kill, record
+from tests.harness.analysis.test_liveness import Store, error, fail_share, hang, hang_until_killed, kill, record
 
 UPDATES = ("write", "cas")
 OUTAGE = "liveness/outage/without-leader"
@@ -96,8 +96,9 @@ def test_hang_is_an_outage_although_its_requests_succeed():
     assert judge(hang(3.1, 7), (kill(3, 8),), promise=True)[0] == {OUTAGE: "violation"}
 
 
-def test_requests_that_wait_for_the_end_of_the_fault_leave_a_caveat():
-    found, analysis = judge(hang(3.1, 8.1), (kill(3, 8),), promise=True)
+@pytest.mark.parametrize("make_store", [hang, hang_until_killed])
+def test_requests_that_wait_for_the_end_of_the_fault_leave_a_caveat(make_store):
+    found, analysis = judge(make_store(3.1, 8.1), (kill(3, 8),), promise=True)
     assert not found
     assert any("the clients were waiting for earlier requests" in caveat for caveat in analysis.caveats)
     assert analysis.longest_pause_seconds == pytest.approx(4.9, abs=0.2)
