@@ -21,10 +21,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
+from statistics import median
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.outages import Extent, Outage
-from splitbrain.harness.analysis.pauses import iter_long_pauses, skip_silences
+from splitbrain.harness.analysis.pauses import MIN_HELD_SHARE, iter_pauses
 from splitbrain.harness.analysis.service import Reply, ServiceLog, find_longest_gap
 from splitbrain.harness.analysis.slumps import (
     SUSPICIOUS_CHANCE,
@@ -38,7 +39,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.calm_periods import find_longest_calm
+from splitbrain.harness.record.calm_periods import find_longest_calm, list_calm_periods
 from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
@@ -134,11 +135,25 @@ def _iter_late_ports(log: RunLog) -> Iterator[Outage]:
 
 
 def _iter_hangs(log: RunLog, service: ServiceLog) -> Iterator[Outage]:
-    for is_read, pause in iter_long_pauses(log, service):
-        if pause.is_hang and pause.end_ns - pause.asked_ns > log.max_outage_ns:
-            subject = f"{'reads' if is_read else 'updates'} hung"
-            delay = _make_delay(log, subject, (pause.asked_ns, pause.end_ns), details=[pause.describe_requests()])
-            yield replace(delay, extent=Extent.READS if is_read else Extent.UPDATES)
+    """A store that takes so long for most requests is only slow."""
+    min_held_ns = MIN_HELD_SHARE * log.max_outage_ns
+    if service.longest_answer_ns < min_held_ns:
+        return
+    for is_read in (False, True):
+        answers = [each for each in service.select(is_read=is_read) if each.error is None]
+        if not answers or median(each.completed_ns - each.invoked_ns for each in answers) >= min_held_ns:
+            continue
+        for period in list_calm_periods(log):
+            times = period.restart_ns, period.end_ns
+            replies = service.select_between(*times)
+            requests = [each for each in replies if (each.kind.is_read if is_read else each.kind.proves_updates)]
+            for pause in iter_pauses(requests, replies, times, log.max_outage_ns, service.idle_ends_ns):
+                if pause.is_hang and pause.end_ns - pause.asked_ns > log.max_outage_ns:
+                    subject = f"{'reads' if is_read else 'updates'} hung"
+                    delay = _make_delay(
+                        log, subject, (pause.asked_ns, pause.end_ns), details=[pause.describe_requests()]
+                    )
+                    yield replace(delay, extent=Extent.READS if is_read else Extent.UPDATES)
 
 
 def _iter_late_parts(log: RunLog, slump: Slump, *, has_ended: bool) -> Iterator[Outage]:
@@ -150,8 +165,10 @@ def _iter_late_parts(log: RunLog, slump: Slump, *, has_ended: bool) -> Iterator[
         has_answered_first = index == 0 and slump.last_answer_ns >= period.start_ns
         # If the store had served in this period, the outage began with its first failure, and not with the heal.
         first_ns = next((reply.invoked_ns for reply in replies if reply.error is not None), 0)
-        since_ns = max(period.restart_ns, first_ns if has_answered_first else 0)
-        find_late = partial(_find_late_time, log, slump, skip_silences(replies, since_ns, log.max_outage_ns))
+        # If no client has asked in time, as between quiet steps, the store may have been ready all along.
+        was_unasked = replies[0].invoked_ns > period.restart_ns + log.max_outage_ns
+        start_ns = max(period.restart_ns, first_ns if has_answered_first or was_unasked else 0)
+        find_late = partial(_find_late_time, log, slump, start_ns)
         if not (late := find_late(replies)):
             continue
         shown = [reply for reply in replies if late[0] <= reply.invoked_ns <= late[1]]

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 
 from splitbrain.harness.analysis.majorities import MajorityPeriod, list_majority_periods, name_absence
 from splitbrain.harness.analysis.outages import Absence, Extent, Outage
@@ -39,7 +40,7 @@ class MajorityService:
         self.periods = [] if log.capabilities.is_deterministic else list_majority_periods(log)
         self._log, self._service = log, service
         self._homes = list(map(log.plan.topology.home_node_of, range(log.plan.concurrency)))  # by worker
-        self._pauses: dict[tuple[int, str], Pause] = {}  # by the start of the period, and the node
+        self._pauses: dict[tuple[int, str], list[Pause]] = {}  # by the start of the period, and the node
         self._served_keys: dict[str, set[str]] = defaultdict(set)  # by absence
         for period in self.periods:
             if period.is_clean and (keys := self._list_served_keys(period)):
@@ -61,15 +62,12 @@ class MajorityService:
         return is_seen and (len(keys) >= MIN_FAILED_KEYS or not keys.isdisjoint(self._served_keys.get(absence, ())))
 
     def find_longest_pause(self, period: MajorityPeriod, node: str = "") -> Pause:
-        """That of the updates, or of the reads at this node. One that proves an outage comes first."""
-        if (period.start_ns, node) not in self._pauses:
-            times = period.start_ns, period.end_ns
-            inside = (each for each in self._service.select_between(*times) if self._is_inside(period, each))
-            others = (each for each in inside if node in {"", each.node})
-            pauses = iter_pauses(self._select(period, node), others, times, self._log.max_outage_ns)
-            longest = max(pauses, key=lambda pause: (pause.unserved_ns > self._log.max_outage_ns, pause.length_ns))
-            self._pauses[period.start_ns, node] = longest
-        return self._pauses[period.start_ns, node]
+        """That of the updates, or of the reads at this node."""
+        return max(self._list_pauses(period, node), key=attrgetter("length_ns"))
+
+    def find_longest_unserved(self, period: MajorityPeriod, node: str = "") -> Pause:
+        """The longest pause may prove less than a shorter one."""
+        return max(self._list_pauses(period, node), key=attrgetter("unserved_ns", "length_ns"))
 
     def has_served_updates(self, period: MajorityPeriod, start_ns: int, end_ns: int) -> bool:
         return any(each.is_ok and start_ns < each.completed_ns < end_ns for each in self._select(period, ""))
@@ -77,6 +75,17 @@ class MajorityService:
     def list_readers(self, period: MajorityPeriod) -> list[str]:
         readers = (Service(is_read=True, node=node) for node in sorted(period.majority))
         return [reader.node for reader in readers if self._service.has_served_jointly(reader)]
+
+    def _list_pauses(self, period: MajorityPeriod, node: str) -> list[Pause]:
+        """Returns those that outlast the recovery timeout, or else the longest."""
+        if (key := (period.start_ns, node)) not in self._pauses:
+            service, times, timeout_ns = self._service, (period.start_ns, period.end_ns), self._log.max_outage_ns
+            inside = (each for each in service.select_between(*times) if self._is_inside(period, each))
+            others = (each for each in inside if node in {"", each.node})
+            pauses = list(iter_pauses(self._select(period, node), others, times, timeout_ns, service.idle_ends_ns))
+            long = [each for each in pauses if each.length_ns > timeout_ns]
+            self._pauses[key] = long or [max(pauses, key=attrgetter("length_ns"))]
+        return self._pauses[key]
 
     def _select(self, period: MajorityPeriod, node: str) -> Iterator[Reply]:
         """Any success ends a pause, but only the majority's own clients and nodes can show one."""
@@ -112,12 +121,12 @@ def check_majorities(log: RunLog, served: MajorityService) -> Iterator[Outage]:
     for period in served.periods:
         if period.end_ns - period.start_ns <= log.max_outage_ns:
             continue
-        updates = served.find_longest_pause(period)
+        updates = served.find_longest_unserved(period)
         if updates.unserved_ns > log.max_outage_ns:
             yield _make_outage(log, served, period, updates)
             continue
         for node in served.list_readers(period):
-            if (reads := served.find_longest_pause(period, node)).unserved_ns <= log.max_outage_ns:
+            if (reads := served.find_longest_unserved(period, node)).unserved_ns <= log.max_outage_ns:
                 continue
             # A check sends its first update only once the reads have been failing for a while.
             if updates.unserved_ns and not served.has_served_updates(period, *reads.unserved):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
 
-from splitbrain.harness.analysis.pauses import MIN_HELD_REQUESTS, iter_long_pauses
+from splitbrain.harness.analysis.majorities import list_majority_periods
 from splitbrain.harness.analysis.service import ServiceLog
 from splitbrain.harness.analysis.slumps import MIN_FAILED_UPDATES, Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -24,7 +25,7 @@ MIN_SILENT_REQUESTS = 3  # A healthy node may let a request or two time out, as 
 def describe_oddities(log: RunLog, slumps: SlumpDetector) -> Iterator[str]:
     yield from _describe_failing_operations(log)
     yield from _describe_unjudged_slumps(log, slumps)
-    yield from _describe_unproved_hang(log, slumps.service)
+    yield from _describe_vain_wait(log, slumps.service)
     yield from _describe_unreadable_responses(log)
     yield from _describe_silence_after_write_errors(log, slumps.service)
     for step in log.faults.steps:
@@ -65,16 +66,31 @@ def _describe_unjudged_slumps(log: RunLog, slumps: SlumpDetector) -> Iterator[st
         yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"
 
 
-def _describe_unproved_hang(log: RunLog, service: ServiceLog) -> Iterator[str]:
-    """Requests that fail in the end, by a timeout or by the next fault, may have been lost on their way."""
-    pauses = [each for each in iter_long_pauses(log, service) if len(each[1].failures) >= MIN_HELD_REQUESTS]
-    if pauses:
-        is_read, pause = max(pauses, key=lambda each: each[1].length_ns)
+def _describe_vain_wait(log: RunLog, service: ServiceLog) -> Iterator[str]:
+    """Requests that fail in the end, by a timeout or by the next fault, may have been lost, and so prove no hang."""
+    if not service.long_failures or log.capabilities.is_deterministic:
+        return
+    periods = [(each.restart_ns, each.end_ns) for each in list_calm_periods(log)]
+    periods += [(each.start_ns, each.end_ns) for each in list_majority_periods(log)]
+    waits = [
+        (max(since_ns, failure.invoked_ns), min(until_ns, failure.completed_ns))
+        for since_ns, until_ns in _iter_times_between_answers(service, periods)
+        if until_ns - since_ns > log.max_outage_ns
+        for failure in service.long_failures
+    ]
+    start_ns, end_ns = max(waits, key=lambda wait: wait[1] - wait[0], default=(0, 0))
+    if end_ns - start_ns > log.max_outage_ns:
         yield (
-            f"not judged: no {'read' if is_read else 'update'} succeeded for {pause.length_ns / SECOND:.1f} s without a"
-            f" fault, from {pause.start_ns / SECOND:.1f} s on, while the clients waited for requests that then failed;"
-            " the store may have hung, and a shorter timeout lets them ask again"
+            f"not judged: although a majority was up, no request was answered for {(end_ns - start_ns) / SECOND:.1f} s,"
+            f" from {start_ns / SECOND:.1f} s on, while clients waited for requests that then failed; the store may"
+            " have hung, and a shorter timeout lets them ask again"
         )
+
+
+def _iter_times_between_answers(service: ServiceLog, periods: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    for start_ns, end_ns in periods:
+        answers = (each for each in service.select_between(start_ns, end_ns) if each.error is None)
+        yield from pairwise([start_ns, *(min(each.completed_ns, end_ns) for each in answers), end_ns])
 
 
 def _describe_unreadable_responses(log: RunLog) -> Iterator[str]:

@@ -2,6 +2,8 @@
 
 A request is *served* if it gets an answer (`harness/record/answers.py`). Outages, slumps and late recoveries are all
 questions to this one measure. It covers the whole run: a reply says whether a fault was in force during its request.
+
+The load is *idle* if no request is open for longer than the recovery timeout, as between the demands of quiet steps.
 """
 
 from __future__ import annotations
@@ -104,7 +106,9 @@ class ServiceLog:
 
     def __init__(self, log: RunLog) -> None:
         self.replies: list[Reply] = []  # in the order of their completion
-        self.longest_request_ns = 0
+        self.longest_answer_ns = 0  # of any request
+        self.long_failures: list[Reply] = []  # that were open for longer than the recovery timeout
+        self.idle_ends_ns: list[int] = []
         self._log = log
         self._invocations: dict[int, Event] = {}
         self._periods: list[CalmPeriod] = []
@@ -116,13 +120,18 @@ class ServiceLog:
 
     def add(self, event: Event) -> Reply | None:
         if event["type"] == "invoke":
+            if self.replies and not self._invocations and self._is_long(self.replies[-1].completed_ns, event["t"]):
+                self.idle_ends_ns.append(event["t"])
             self._invocations[event["process"]] = event
             return None
         if (invocation := self._invocations.pop(event["process"], None)) is None:
             return None
         reply = _make_reply(invocation, event, self._find_period(invocation["t"], event["t"]))
         self.replies.append(reply)
-        self.longest_request_ns = max(self.longest_request_ns, reply.completed_ns - reply.invoked_ns)
+        if reply.error is None:
+            self.longest_answer_ns = max(self.longest_answer_ns, reply.completed_ns - reply.invoked_ns)
+        elif self._is_long(reply.invoked_ns, reply.completed_ns):
+            self.long_failures.append(reply)
         if not reply.is_final:
             self._count_joint_answers(reply)
         return reply
@@ -133,11 +142,14 @@ class ServiceLog:
         return (each for reply in replies for each in reply.at_nodes if each.node == node) if node else replies
 
     def select_between(self, start_ns: int, end_ns: int) -> list[Reply]:
-        """Returns the replies that came in that time, and the later ones to requests that were open at its end."""
+        """Returns the replies that came in that time, and the later answers to requests that were open at its end."""
         key = attrgetter("completed_ns")
         first, last = bisect_left(self.replies, start_ns, key=key), bisect_right(self.replies, end_ns, key=key)
-        later = self.replies[last : bisect_right(self.replies, end_ns + self.longest_request_ns, key=key)]
-        return self.replies[first:last] + [each for each in later if each.invoked_ns < end_ns]
+        later = self.replies[last : bisect_right(self.replies, end_ns + self.longest_answer_ns, key=key)]
+        return self.replies[first:last] + [each for each in later if each.error is None and each.invoked_ns < end_ns]
+
+    def _is_long(self, start_ns: int, end_ns: int) -> bool:
+        return end_ns - start_ns > self._log.max_outage_ns
 
     def has_served_jointly(self, service: Service) -> bool:
         """Returns whether all nodes of that node's role have served at the same time.

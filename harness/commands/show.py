@@ -79,6 +79,7 @@ def print_saved_run_summary(
                 "caveats": files.metadata.get("caveats", []),
                 "longest_pause_seconds": files.metadata.get("longest_pause_seconds"),
                 "excused_crashes": files.excused_crashes,
+                "symptoms": files.symptoms,
                 "lowered": files.lowered,
                 "skipped_checks": files.skipped_checks,
                 "rule": rule,

@@ -41,7 +41,7 @@ def describe_excused_outage(outage: Lowered) -> str:
 
 
 def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]:
-    """Yields a caveat for the longest pause that only the end of its fault has ended, before it proved an outage."""
+    """Yields a caveat for the longest pause that no success has ended, although it proved no outage."""
     limit_ns = MIN_BRIEF_OUTAGE_NS * log.time_scale
     pauses = [
         (served.find_longest_pause(each), each) for each in served.periods if each.end_ns - each.start_ns > limit_ns
@@ -50,12 +50,14 @@ def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]
         (pause, period)
         for pause, period in pauses
         if not pause.has_ended and pause.length_ns > limit_ns and pause.unserved_ns <= log.max_outage_ns
-        if pause.unserved_ns or pause.held or (pause.failures and pause.length_ns > log.max_outage_ns)
+        if pause.unserved_ns or pause.held
     ]
     if brief:
         pause, period = max(brief, key=lambda each: each[0].length_ns)
         advice = f"; {ADVICE_PROMISE}" if period.is_clean and log.expected.survives_minority_loss is None else ""
-        reason = HELD_TO_THE_END if pause.length_ns > log.max_outage_ns else "which ended before the recovery timeout"
+        reason = "which ended before the recovery timeout"
+        if period.end_ns - period.start_ns > log.max_outage_ns:
+            reason = HELD_TO_THE_END if pause.held else "but the requests do not show that for the whole timeout"
         yield (
             f"not judged: although a majority was up and connected, no update succeeded for"
             f" {pause.length_ns / SECOND:.1f} s while {period.describe()}, {reason}{advice}"

@@ -211,30 +211,32 @@ def hang_until_killed(start, end):
     return store
 
 
-@pytest.mark.parametrize("start, has_caveat", [(6, True), (10.5, False)])
+@pytest.mark.parametrize("start, has_caveat", [(6, True), (3.5, True), (10.5, False)])
 def test_hang_whose_requests_fail_with_the_next_kill_leaves_a_caveat(start, has_caveat):
     analysis = analyze_run(record(hang_until_killed(start, 12.1), (kill(3, 4), kill(12, 13, 2)), seconds=20))
     assert analysis.outcome == "pass"
     assert any("may have hung" in caveat for caveat in analysis.caveats) == has_caveat
 
 
-@pytest.mark.parametrize(
-    "failed_seconds, held_seconds, is_outage",
-    [
-        pytest.param([0, 0.1], [20, 20], False, id="held after a silence"),
-        pytest.param([0, 0.1, 20, 20.5], [], False, id="failed around a silence"),
-        pytest.param([0, 0.1, 20, 21, 23.5], [], True, id="failed after a silence"),
-        pytest.param([0, 2, 4], [], True, id="few requests"),
-        pytest.param([0, 5, 10, 15, 20], [], True, id="rare requests"),
-    ],
-)
-def test_silence_is_no_outage(failed_seconds, held_seconds, is_outage):
+def test_lost_request_is_no_hang_while_others_are_answered():
+    store, lost = Store(lambda *_: None), []
+
+    def lose_one(request, node, seconds):
+        lost.extend([request.op] if seconds > 6 and not lost else [])
+        return error(node) if request.op in lost else None
+
+    store.misbehave, store.hold = lose_one, lambda request, _: 5 * (request.op in lost)
+    analysis = analyze_run(record(store, seconds=14))
+    assert (analysis.outcome, [each for each in analysis.caveats if "may have hung" in each]) == ("pass", [])
+
+
+def test_time_without_requests_is_no_hang():
     def make(start, end, error=None):
         return Reply(Service(is_read=True), (), round(start * SECOND), round(end * SECOND), None, "n1", error)
 
-    requests = [make(at, at + 0.1, "no") for at in failed_seconds] + [make(at, at + 1.1) for at in held_seconds]
-    pauses = iter_pauses(requests, requests, (0, 30 * SECOND), 3 * SECOND)
-    assert any(each.unserved_ns > 3 * SECOND for each in pauses) == is_outage
+    requests = [make(0, 0.1, "no"), make(0.1, 0.2, "no"), make(20, 21.1), make(20, 21.1)]
+    pauses = iter_pauses(requests, requests, (0, 30 * SECOND), 3 * SECOND, ())
+    assert max(each.unserved_ns for each in pauses) < 2 * SECOND
 
 
 def test_store_that_always_takes_long_does_not_hang():

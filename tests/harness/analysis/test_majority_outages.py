@@ -96,9 +96,27 @@ def test_hang_is_an_outage_although_its_requests_succeed():
     assert judge(hang(3.1, 7), (kill(3, 8),), promise=True)[0] == {OUTAGE: "violation"}
 
 
-@pytest.mark.parametrize("make_store", [hang, hang_until_killed])
-def test_requests_that_wait_for_the_end_of_the_fault_leave_a_caveat(make_store):
-    found, analysis = judge(make_store(3.1, 8.1), (kill(3, 8),), promise=True)
+@pytest.mark.parametrize(
+    "end, dropped, is_outage",
+    [(9, ("read", *UPDATES), False), (11.5, ("read", *UPDATES), True), (9, UPDATES, True)],
+    ids=["brief on both sides", "long afterwards", "reads go on"],
+)
+def test_outage_does_not_reach_across_an_idle_load(end, dropped, is_outage):
+    log = record(Store(stall(3, end)), (kill(3, 12),), seconds=14)
+    idle = {each["op"] for each in log.history if each["f"] in dropped and 4 * SECOND <= each["t"] < 8 * SECOND}
+    log.history = [each for each in log.history if each["op"] not in idle]
+    log.expected = replace(log.expected, survives_minority_loss=True)
+    assert any(name.startswith("liveness/outage") for name in select_failures(analyze_run(log).findings)) == is_outage
+
+
+def test_requests_that_fail_after_the_end_of_the_fault_leave_a_caveat():
+    found, analysis = judge(hang_until_killed(3.1, 8.1), (kill(3, 8),), promise=True)
+    assert not found
+    assert any("may have hung" in caveat for caveat in analysis.caveats)
+
+
+def test_requests_that_wait_for_the_end_of_the_fault_leave_a_caveat():
+    found, analysis = judge(hang(3.1, 8.1), (kill(3, 8),), promise=True)
     assert not found
     assert any("the clients were waiting for earlier requests" in caveat for caveat in analysis.caveats)
     assert analysis.longest_pause_seconds == pytest.approx(4.9, abs=0.2)

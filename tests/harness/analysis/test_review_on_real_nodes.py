@@ -62,10 +62,12 @@ def test_node_that_has_served_is_not_excused_and_is_named_by_its_last_line(run_s
 
 
 @pytest.mark.thorough
-def test_outages_of_a_node_are_symptoms_of_its_panic(run_store):
+def test_outages_of_a_node_are_symptoms_of_its_panic(run_store, splitbrain, tmp_path):
     analysis = run_store("panic", "--rate=20", "--concurrency=6", nodes=3)
     assert [each.check for each in analysis.findings if each.is_failure] == ["log"]
     assert {each.node for each in analysis.symptoms} == {"n1"}
+    shown = json.loads(splitbrain("show", "--json", cwd=tmp_path).stdout)
+    assert {each["node"] for each in shown["symptoms"]} == {"n1"}
 
 
 @pytest.mark.thorough
