@@ -20,7 +20,6 @@ from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.adapters.preparation.git_builds import CANNOT_BE_BUILT
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
@@ -40,6 +39,7 @@ from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.errors import CANNOT_BE_BUILT, DOES_NOT_START, IMAGE_NOT_BUILT
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
@@ -302,7 +302,7 @@ class CampaignResults:
         record = result.record
         if _has_started(record):
             tally.has_started = True
-        else:
+        elif _blames_build(record):
             tally.failed_starts += MAX_FAILED_STARTS if CANNOT_BE_BUILT in record.reasons[0] else 1
             tally.start_error = tally.start_error or record.reasons[0]
 
@@ -479,6 +479,13 @@ class CampaignResults:
 
 def _has_started(record: RunResult) -> bool:
     return record.outcome == Outcome.PASS or any(record.operations.values())
+
+
+def _blames_build(record: RunResult) -> bool:
+    """Trouble of the machine may pass, and is no commit's fault."""
+    words = CANNOT_BE_BUILT, IMAGE_NOT_BUILT, DOES_NOT_START
+    is_named = any(each in reason for reason in record.reasons[:1] for each in words)
+    return is_named or any(finding.is_failure for finding in record.findings)
 
 
 def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:

@@ -26,6 +26,7 @@ from splitbrain.harness.containers.docker_engine import (
     make_docker_labels_for_run,
     remove_container,
 )
+from splitbrain.harness.util.errors import IMAGE_NOT_BUILT
 
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[0-9;]*m")
 BUILD_PROGRESS_PREFIXES = (" --->", "Step ", "Removing ")
@@ -160,10 +161,10 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
             output_lines += ANSI_COLOUR_CODE.sub("", str(event.get("stream", ""))).splitlines()
             error_lines += str(event.get("errorDetail", {}).get("message") or event.get("error", "")).splitlines()
     except RequestException as error:
-        raise ClusterError(f"the image {tag} could not be built: {format_engine_error(error)}") from error
+        raise ClusterError(f"the Docker engine did not build the image {tag}: {format_engine_error(error)}") from error
     if not error_lines:
         return
-    message = f"the image {tag} could not be built: {error_lines[-1]}"
+    message = f"the image {tag} {IMAGE_NOT_BUILT}: {error_lines[-1]}"
     step_output = [
         line.strip() for line in output_lines if line.strip() and not line.startswith(BUILD_PROGRESS_PREFIXES)
     ]
@@ -184,4 +185,4 @@ def build_image_with_buildkit(tag: str, dockerfile: Path) -> None:
         raise ClusterError(f"{problem}: install them") from error
     except subprocess.CalledProcessError as error:
         output = " ".join(line.strip() for line in error.stderr.strip().splitlines()[-3:])
-        raise ClusterError(f"{problem}, which failed: {output}") from error
+        raise ClusterError(f"{problem}, which failed, so the image {IMAGE_NOT_BUILT}: {output}") from error

@@ -5,6 +5,11 @@ from __future__ import annotations
 import difflib
 from collections.abc import Collection
 
+# With these words, the error of a run that has not started blames the store's build, and not the machine.
+CANNOT_BE_BUILT = "cannot be built"
+IMAGE_NOT_BUILT = "could not be built"  # A step of a Dockerfile may also fail for lack of a network.
+DOES_NOT_START = "does not start"
+
 
 class UsageError(Exception):
     """The user requested something that does not exist or makes no sense. The message says what is expected."""

@@ -36,7 +36,7 @@ from splitbrain.harness.adapters.preparation.image import (
 )
 from splitbrain.harness.cache_directory import cache_folder, select_unused
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.errors import DOES_NOT_START, UsageError, require_known_name
 from splitbrain.harness.util.files import rename_folder_unless_exists
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 from splitbrain.raftnode.bugs import BUGS, Bug
@@ -343,16 +343,19 @@ def _unpack_commit(commit: str, paths: list[str], folder: Path) -> None:
 def _query_node_program(build: NodeBuild, option: str) -> str:
     """Runs the build's node with one option, such as --help. Returns its output, or "" if it does not exit in time."""
     try:
-        return subprocess.run(
+        process = subprocess.run(
             [*build.argv, option],
             env={**os.environ, **build.env},
             capture_output=True,
             text=True,
             timeout=NODE_QUERY_TIMEOUT_SECONDS,
             check=False,
-        ).stdout
+        )
     except subprocess.TimeoutExpired:
         return ""
+    if process.returncode and process.stderr.startswith("Traceback"):
+        raise ClusterError(f"the node of {build.name} {DOES_NOT_START}: {process.stderr.splitlines()[-1]}")
+    return process.stdout
 
 
 def _negotiate_event_options(build_name: str, formats_output: str) -> tuple[str, ...]:

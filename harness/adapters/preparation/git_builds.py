@@ -25,7 +25,7 @@ from splitbrain.harness.adapters.preparation.git.checkout import BorrowingClone
 from splitbrain.harness.adapters.preparation.git.relocation import find_file_bound_to_path
 from splitbrain.harness.adapters.preparation.git.repository import WHOLE_FOLDER, Repository
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.errors import CANNOT_BE_BUILT, UsageError
 
 __all__ = ["WHOLE_FOLDER", "BuiltSources", "FullDiskError", "Repository", "build_store_from_source"]
 
@@ -35,8 +35,6 @@ REUSED_SUFFIX = "-reused"
 
 # Of the working trees that this process, or the one that has forked it, has built; by their workspace.
 _built_digests: dict[Path, str] = {}
-
-CANNOT_BE_BUILT = "cannot be built"
 
 
 class BuildError(UsageError):

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
-from splitbrain.harness.adapters.preparation.git_builds import CANNOT_BE_BUILT
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.sightings import omit_secret_settings
@@ -21,6 +20,7 @@ from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.errors import CANNOT_BE_BUILT
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count
 

@@ -65,6 +65,19 @@ def test_one_seed_that_cannot_start_does_not_end_its_combination(tmp_path):
     assert run_fake_campaign(tmp_path, run, Campaign("x", (Matrix(seeds="1..5"),), retries=2)).results.run_count == 5
 
 
+@pytest.mark.parametrize(
+    "error, is_broken",
+    [("the Docker engine did not build the image x: timed out", False), ("the image x could not be built: no", True)],
+)
+def test_trouble_of_the_machine_is_no_broken_build(tmp_path, error, is_broken):
+    def run(plan, *_):
+        problem = Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=error)
+        return make_result_with_findings(plan, *[problem] * (plan.seed <= 4))
+
+    report = run_fake_campaign(tmp_path, run, Campaign("x", (Matrix(seeds="1..8"),), retries=0))
+    assert (report.results.run_count, bool(report.broken_builds)) == (3 if is_broken else 8, is_broken)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "line, title, error",

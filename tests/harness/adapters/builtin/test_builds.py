@@ -156,6 +156,13 @@ def test_node_without_formats_option_is_a_cluster_error(tree: Path) -> None:
         resolve_build("git:HEAD", "local")
 
 
+def test_node_that_cannot_be_imported_does_not_start(tree: Path) -> None:
+    (tree / "raftnode" / "__main__.py").write_text("from os import nothing")
+    run_git(tree, "commit", "-q", "-am", "broken")
+    with pytest.raises(ClusterError, match="git:HEAD does not start: ImportError: cannot import name 'nothing'"):
+        resolve_build("git:HEAD", "local")
+
+
 def test_missing_revision_is_a_usage_error(tree: Path) -> None:
     with pytest.raises(UsageError, match="no revision 'nowhere'"):
         resolve_build("git:nowhere", "local")
