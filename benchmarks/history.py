@@ -1,7 +1,8 @@
 """Measures how long the table, the index and the pages of a year of nights take to open.
 
 The nights are synthetic, but the campaign's own code writes their tables and counts. Each has a commit of its own. One
-run in 50 fails, and keeps its folder. The others keep theirs for some days, as with `[keep]`.
+run in 50 fails, and keeps its folder. The others keep theirs for some days, as with `[keep]`. One failure lasts all
+year, and each week brings another, which lasts for three weeks.
 """
 
 from __future__ import annotations
@@ -12,16 +13,18 @@ import hashlib
 import subprocess
 import sys
 import time
+from itertools import cycle
 from pathlib import Path
+from string import ascii_letters
 from tempfile import TemporaryDirectory
 
 import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, CampaignSummary
-from splitbrain.harness.campaigns.history.night_counts import count_combinations
+from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE
 from splitbrain.harness.campaigns.history.seed_table import SEED_TABLE_FILE, write_seed_table
+from splitbrain.harness.campaigns.history.tonight import sketch_night
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import METADATA_VERSION, CampaignMetadata, write_campaign_metadata
@@ -31,6 +34,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 
 FAILING_EVERY = 50
+WEEKS_OPEN = 3
 SAMPLE_RUN = Path(__file__).parents[1] / "results/sample/run.json"
 OBSERVATION_BYTES = 1_000  # for each run in findings.json, which the reader has to skip
 # Each step runs in a new process, as it does for a user, so its time includes the imports.
@@ -44,6 +48,12 @@ STEPS = {
     "the page of all nights": (
         "from splitbrain.harness.campaigns.output.nights_page import render_nights_page;"
         " (results / 'nights.html').write_text(render_nights_page(results))"
+    ),
+    "the pages of all failures": (
+        "from splitbrain.harness.campaigns.history.lives import derive_lives;"
+        " from splitbrain.harness.campaigns.history.nights import read_nights;"
+        " from splitbrain.harness.campaigns.output.failure_pages import write_failure_pages;"
+        " write_failure_pages(results, 'nightly', derive_lives(results, read_nights(results)[0][::-1], ()).values())"
     ),
     "serve, up to its first page": (
         "from splitbrain.harness.web.run_list_page import LiveRunIndex, render_run_list_page;"
@@ -69,12 +79,14 @@ def write_night(results_folder: Path, day: int, run_count: int, *, keeps_passes:
     for outcome, content in ((Outcome.VIOLATION, violation), (Outcome.PASS, passed)):
         (folder / f"{outcome}.json").write_bytes(msgspec.json.encode(content))
     results, jobs = CampaignResults(metadata.cells, folder), []
+    weeks = range(day // 7, day // 7 + WEEKS_OPEN)
+    signatures = cycle(["stale-read", *(f"exit/{ascii_letters[week % len(ascii_letters)]}" for week in weeks)])
     for number in range(run_count):
         seed = day * run_count + number
         name = f"{began + dt.timedelta(seconds=number):%Y%m%dT%H%M%S}.000Z-local-current-{seed}"
         row = SeedResult(seed, Outcome.PASS, (3_000, 10, 5), 30.0, run=name)
         if number % FAILING_EVERY == 0:
-            row = replace(row, outcome=Outcome.VIOLATION, reasons=("a stale read",), signatures=("stale-read",))
+            row = replace(row, outcome=Outcome.VIOLATION, reasons=("a failure",), signatures=(next(signatures),))
         jobs.append(JobResult(0, number, record, [row]))
         results.add_job_result(jobs[-1])
         if keeps_passes or row.signatures:
@@ -82,8 +94,8 @@ def write_night(results_folder: Path, day: int, run_count: int, *, keeps_passes:
             (folder / name / "run.json").hardlink_to(folder / f"{row.outcome}.json")
     write_campaign_metadata(folder, metadata)
     write_seed_table(folder / SEED_TABLE_FILE, metadata, results, jobs)
-    combinations = count_combinations(metadata, results)
-    summary = CampaignSummary(metadata.began, "", run_count, [], outcome=Outcome.PASS, combinations=combinations)
+    results.apply_marks(())
+    summary = replace(sketch_night(metadata, results, (), ()), folder=folder.name, outcome=Outcome.VIOLATION)
     stored = {**msgspec.to_builtins(summary), "observations": ["x" * OBSERVATION_BYTES] * run_count}
     (folder / SUMMARY_FILE).write_bytes(msgspec.json.encode(stored))
 
