@@ -30,7 +30,11 @@ from splitbrain.harness.campaigns.fault_coverage import (
 )
 from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
-from splitbrain.harness.campaigns.output.markdown import format_github_annotations, summarize_caveats_by_store
+from splitbrain.harness.campaigns.output.markdown import (
+    describe_pauses,
+    format_github_annotations,
+    summarize_caveats_by_store,
+)
 from splitbrain.harness.campaigns.output.overview import list_side_findings
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
@@ -220,6 +224,7 @@ def _print_campaign_summary(
         *(f"{store}: {format_fault_coverage_headline(coverage)}" for store, coverage in coverage_maps.items()),
         *(f"{store}: {line}" for store, coverage in coverage_maps.items() for line in describe_avoidance(coverage)),
     )
+    print_lines_with_label("pause", *describe_pauses(report))
     caveats = [f"{store}: {line}" for store, lines in summarize_caveats_by_store(report).items() for line in lines]
     print_lines_with_label("caveats", *(line for line in caveats if OUTAGE_PREFIX in line))
     role_tables = tabulate_node_fault_coverage_by_store(report.results)

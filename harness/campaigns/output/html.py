@@ -19,6 +19,7 @@ from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
 from splitbrain.harness.campaigns.output.markdown import (
     describe_how_much_was_tested,
+    describe_pauses,
     format_configuration_table_rows,
     list_unseen_situations,
     list_untested,
@@ -54,6 +55,7 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
         scope_notes=describe_how_much_was_tested(report),
         untested=list_untested(report),
         unseen_situations=list_unseen_situations(report),
+        pauses=describe_pauses(report),
         caveats=summarize_caveats_by_store(report),
         has_passes=any(tally.outcomes[Outcome.PASS] for tally in report.results.tallies),
         trend_of_night=_trace_largest_combination(nights),

@@ -25,6 +25,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.templates import render_markdown_document
+from splitbrain.harness.reports.text.outcome import describe_longest_pause
 from splitbrain.harness.runner.run_result import RunResult, describe_untried_faults, summarize_caveats
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
@@ -126,6 +127,18 @@ def summarize_caveats_by_store(report: CampaignReport) -> dict[str, list[str]]:
         for store, records in _group_records_by_store(report).items()
         if (caveats := [*describe_untried_faults(records), *summarize_caveats(records)])
     }
+
+
+def describe_pauses(report: CampaignReport) -> list[str]:
+    """Returns the longest pause in the passes of each store. A single store is not named."""
+    stores = _group_records_by_store(report)
+    return [
+        f"{store}: {line}" if len(stores) > 1 else line
+        for store, records in stores.items()
+        for line in describe_longest_pause(
+            each.longest_pause_seconds for each in records if each.outcome == Outcome.PASS
+        )
+    ]
 
 
 def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:

@@ -122,6 +122,14 @@ def test_caveats_follow_the_failures_and_the_table_of_runs(tmp_path: Path) -> No
         assert text.index("a stale read") < text.index(column) < text.index("not tested: clocks")
 
 
+def test_green_night_states_its_longest_pause(tmp_path: Path) -> None:
+    def run_with_pause(plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
+        return replace(FakeRunner()(plan, progress, argv), longest_pause_seconds=7.5 if plan.seed == 2 else 0.5)
+
+    page = (run_fake_campaign(tmp_path, run_with_pause).folder / "index.html").read_text()
+    assert "while a majority was up was 7.5 s" in page
+
+
 def test_installed_splitbrain_gives_its_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign_folder, "read_git_revision_and_dirty_flag", lambda: {"revision": None, "dirty": None})
     folder = run_fake_campaign(tmp_path, FakeRunner()).folder
