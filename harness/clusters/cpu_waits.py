@@ -6,6 +6,7 @@ was used up, which the load average leaves out. A process that sleeps does not w
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -24,8 +25,7 @@ class CpuWaitMeter:
         self._sampled_ns: int | None = None
         self._ticks = 0, 0
         self._waits_ns: dict[int, int] = {}  # by thread
-        # A run that fills a quota of less than one core would not have overloaded a real machine.
-        self._cores = max(1.0, measure_cpu_quota())
+        self._cores = measure_cpu_quota()
 
     def sample(self, now_ns: int, pids: Mapping[str, Iterable[int]], cpu_seconds: float) -> CpuWait | None:
         """Takes the processes of each node and client, and the processor time that the run has used meanwhile."""
@@ -44,11 +44,17 @@ class CpuWaitMeter:
         length_ns = max([1, now_ns - start_ns, *(each for own in added_ns.values() for each in own)])
         # Threads that wait at the same moment lose that time once. They queue only while the processors are busy,
         # unless a quota holds them all up.
-        busy_ns = length_ns * (1 - (self._ticks[0] - earlier_ticks[0]) / max(1, self._ticks[1] - earlier_ticks[1]))
+        idle_ticks, all_ticks = self._ticks[0] - earlier_ticks[0], self._ticks[1] - earlier_ticks[1]
+        busy_ns = length_ns * (1 - idle_ticks / max(1, all_ticks))
         waits_ns = {name: max([min(sum(own), busy_ns), *own]) for name, own in added_ns.items()}
         shares = {name: round(ns / length_ns, 2) for name, ns in waits_ns.items() if ns >= MIN_SHARE * length_ns}
-        own_share = min(1.0, cpu_seconds * SECOND / (self._cores * max(1, now_ns - start_ns)))
+        own_share = self._compute_own_share(cpu_seconds, (now_ns - start_ns) / SECOND, all_ticks - idle_ticks)
         return CpuWait(now_ns - length_ns, now_ns, shares, round(own_share, 2)) if shares else None
+
+    def _compute_own_share(self, cpu_seconds: float, seconds: float, busy_ticks: int) -> float:
+        """Idle time is nobody's. A run that fills a quota of less than one core would not overload a real machine."""
+        used_seconds = min(self._cores * seconds, busy_ticks / os.sysconf("SC_CLK_TCK") or math.inf)
+        return min(1.0, cpu_seconds / (seconds if self._cores < 1 else used_seconds))
 
 
 def _read_idle_and_all_ticks() -> tuple[int, int]:

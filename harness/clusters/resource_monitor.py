@@ -16,6 +16,7 @@ import msgspec
 from splitbrain.harness.clusters.cpu_waits import CpuWaitMeter
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.memory_limits import resident_bytes
+from splitbrain.harness.process.tree import descendant_pids
 from splitbrain.harness.record.subjects import CpuWait
 
 SAMPLE_INTERVAL_SECONDS = 1.0
@@ -51,19 +52,18 @@ class ResourceMonitor:
         self._thread.start()
 
     def _sample_until_closed(self) -> None:
-        meter, cpu_seconds = CpuWaitMeter(), dict[str, float]()
+        meter, cpu_seconds = CpuWaitMeter(), dict[int, float]()
         while not self._closing.wait(SAMPLE_INTERVAL_SECONDS):
             pids = {name: node.runtime.process_ids() for name, node in self._nodes.items()}
-            earlier, cpu_seconds = cpu_seconds, {name: sum(map(read_cpu_seconds, own)) for name, own in pids.items()}
-            cpu_seconds[""] = sum(map(read_cpu_seconds, (os.getpid(), *self._client_pids)))
-            used_seconds = sum(max(0, seconds - earlier.get(name, 0)) for name, seconds in cpu_seconds.items())
+            earlier, cpu_seconds = cpu_seconds, read_run_cpu_seconds(set().union(*pids.values(), self._client_pids))
+            used_seconds = sum(max(0, seconds - earlier.get(pid, 0)) for pid, seconds in cpu_seconds.items())
             if wait := meter.sample(self._now_ns(), {**pids, "": self._client_pids}, used_seconds):
                 self._on_wait(wait)
             for name, own in pids.items():
                 if rss_bytes := sum(map(resident_bytes, own)):
                     sample = ResourceSample(
                         rss_bytes=rss_bytes,
-                        cpu_seconds=cpu_seconds[name],
+                        cpu_seconds=sum(map(read_cpu_seconds, own)),
                         written_bytes=sum(map(read_written_bytes, own)),
                         data_bytes=folder_size_bytes(self._nodes[name].folder / "data"),
                     )
@@ -73,6 +73,12 @@ class ResourceMonitor:
         """Stops sampling. It is safe to call this method twice."""
         self._closing.set()
         self._thread.join()
+
+
+def read_run_cpu_seconds(pids: set[int]) -> dict[int, float]:
+    """Adds this process and all that it has started, such as the daemons that intercept calls and packets."""
+    all_pids = {*pids, os.getpid(), *descendant_pids(os.getpid())}
+    return {pid: read_cpu_seconds(pid, with_reaped_children=True) for pid in all_pids}
 
 
 def read_cpu_seconds(pid: int, *, with_reaped_children: bool = False) -> float:

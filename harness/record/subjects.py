@@ -192,7 +192,7 @@ class CpuWait(msgspec.Struct, frozen=True, array_like=True):
     start_ns: int
     end_ns: int
     shares: dict[str, float]  # of that time, by node; "" stands for the clients
-    own_share: float = 0.0  # of the machine's processors, which the run has used itself
+    own_share: float = 0.0  # of the processor time that the machine has used, which went to the run itself
 
 
 class Machine(msgspec.Struct):

@@ -1,8 +1,8 @@
 """Decides from measurements whether the machine explains that a store was late.
 
 The machine is blamed only for the time that this run's nodes and clients have waited for a processor
-(`harness/clusters/cpu_waits.py`), and for stalls. Of a wait, the run has *caused* the share of the machine that it
-used itself, or a store that spins would excuse itself. The rest is *lost*, and does not count against the store.
+(`harness/clusters/cpu_waits.py`), and for stalls. Of a wait, the run has *caused* its own share of the machine's
+load, or a store that spins would excuse itself. The rest is *lost*, and does not count against the store.
 For example, a store takes 40 s to recover, and 20 s are allowed:
 
 | it waited | its share of the machine | lost | the delay |

@@ -7,7 +7,10 @@ import time
 
 import pytest
 
+from splitbrain.harness.clusters import cpu_waits
 from splitbrain.harness.clusters.cpu_waits import CpuWaitMeter
+from splitbrain.harness.clusters.resource_monitor import read_run_cpu_seconds
+from splitbrain.harness.util.units import SECOND
 
 pytestmark = pytest.mark.slow
 
@@ -32,3 +35,25 @@ def test_processes_that_share_a_core_wait_and_one_that_sleeps_does_not():
     assert wait.shares.keys() == {"n1"}
     assert wait.shares["n1"] > 0.5
     assert wait.own_share == 1
+
+
+@pytest.mark.parametrize("cores, busy_seconds, own_share", [(4, 0.5, 1), (4, 4, 0.12), (2, 4, 0.25), (0.5, 0.5, 0.5)])
+def test_only_the_work_of_others_lowers_the_own_share(monkeypatch, cores, busy_seconds, own_share):
+    per_second = os.sysconf("SC_CLK_TCK")
+    ticks, waits_ns = iter([(0, 0), ((4 - busy_seconds) * per_second, 4 * per_second)]), iter([0, SECOND // 2])
+    monkeypatch.setattr(cpu_waits, "measure_cpu_quota", lambda: cores)
+    monkeypatch.setattr(cpu_waits, "_read_idle_and_all_ticks", lambda: next(ticks))
+    monkeypatch.setattr(cpu_waits, "_read_waits_ns", lambda pid: [(pid, next(waits_ns))])
+    meter = CpuWaitMeter()
+    meter.sample(0, {"n1": [1]}, 0)
+    assert meter.sample(SECOND, {"n1": [1]}, cpu_seconds=0.5).own_share == own_share
+
+
+def test_daemon_works_for_the_run():
+    program = "import time\nwhile time.process_time() < 0.3: pass\nprint(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as daemon:
+        daemon.stdout.readline()
+        seconds = read_run_cpu_seconds(set())
+        daemon.communicate(b"\n")
+    assert seconds[daemon.pid] > 0.2
+    assert os.getpid() in seconds
