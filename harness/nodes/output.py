@@ -158,11 +158,15 @@ class NodeOutput:
         since_ns = max(filter(None, seen_ns), default=NEVER_NS) - JUST_BEFORE_NS
         output: list[dict[str, Any]] = []
         for name, size in sizes.items():
-            end = min(size, crash_offsets.get(name, size) + MAX_HANDLER_BYTES)
+            crash_offset = start.offset if start and start.log == name else size
+            end = min(size, crash_offset + MAX_HANDLER_BYTES)
             if lines := self._read_tail_of_current_process(name, end=end):
-                recent = self._read_tail_of_current_process(name, times.size_before(name, since_ns), end)
+                before = self._read_tail_of_current_process(name, times.size_before(name, since_ns), crash_offset)
+                errors = select_errors(before) + select_errors(
+                    self._read_tail_of_current_process(name, crash_offset, end)
+                )
                 is_fresh = self._was_written_at_exit(name, seconds_since_exit)
-                output.append({"lines": lines, "is_fresh": is_fresh, "errors": select_errors(recent)})
+                output.append({"lines": lines, "is_fresh": is_fresh, "errors": errors})
         details = {"output": output, "process": self.process, **read_released_details(output)}
         if frames := next(filter(None, (read_frame_lines(each["lines"], self._folder) for each in output)), None):
             details["jvm_frames"] = frames

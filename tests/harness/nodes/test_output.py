@@ -57,3 +57,13 @@ def test_errors_of_an_earlier_process_are_not_quoted(tmp_path):
     output.mark_start()
     (tmp_path / "stdout.log").write_text("ERROR the snapshot is missing\n")
     assert summarize_node_output(output.exit_details()) == "its first error: ERROR the snapshot is missing"
+
+
+@pytest.mark.parametrize("later_lines, is_cause", [(0, True), (500, False)])
+def test_errors_before_a_crash_count_however_much_is_logged_during_its_handler(tmp_path, later_lines, is_cause):
+    error, chatter = "ERROR write failed: Input/output error\n", "INFO connection ended\n"
+    output = NodeOutput(tmp_path)
+    output.mark_start()
+    (tmp_path / "stdout.log").write_text(f"{error}{chatter * later_lines}FATAL Got signal: 6\n{chatter * 500}")
+    (stream,) = output.exit_details(start=output.find_crash_start())["output"]
+    assert (error.strip() in stream["errors"]) == is_cause
