@@ -46,7 +46,8 @@ SYNCED = "4"  # This value of `wsrep_local_state` means that a node has caught u
 #
 # It also puts the first list of members back, so that a cluster whose nodes were all down waits until all are back.
 # Galera's own list would not do: an orderly shutdown deletes it, and the manual then has an operator start the cluster.
-# The first line stays, because Galera counts the node's restarts in it.
+# The node's UUID stays, because Galera counts its restarts in it. So does the number of its last view: with a lower
+# one, a node that restarts before the others have missed it cannot join them.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
 if [ ! -e started ]; then
@@ -55,7 +56,9 @@ if [ ! -e started ]; then
   cp grastate.dat gvwstate.dat db && touch started
   exec $server
 fi
-{ grep -hs ^my_uuid db/gvwstate.dat gvwstate.dat | head -1; tail -n +2 gvwstate.dat; } > view && mv view db/gvwstate.dat
+saved() { grep -hs "^$1" db/gvwstate.dat gvwstate.dat | head -1 | sed 's/.* //'; }
+sed "/^my_uuid/s/[^ ]*$/$(saved my_uuid)/; /^view_id/s/[^ ]*$/$(saved view_id)/" gvwstate.dat > view
+mv view db/gvwstate.dat
 position=$($server --wsrep-recover --log-error=$PWD/recovery.log
   sed -n 's/.*Recovered position: *//p' recovery.log | tail -1)
 exec $server ${position:+--wsrep-start-position=$position}

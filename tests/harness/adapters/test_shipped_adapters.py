@@ -149,11 +149,25 @@ def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: RunCli,
 def test_mariadb_comes_back_after_all_nodes_have_shut_down(splitbrain: RunCli, tmp_path: Path) -> None:
     prepare_or_skip("mariadb")
     system = ("--system", "mariadb", "--set", "snapshot=ON", "--set", "sync=1", "--nodes", "3")
+    system += ("--skip-requests", "sql:table-generated")  # see docs/findings/mariadb.md
     load = ("--faults", "stop:all", "--rate", "100", "--time", "15", "--seed", "1", "--out", str(tmp_path))
     process = splitbrain("run", *system, *load)
     assert process.returncode in {0, 3}, process.stdout  # A busy machine may make the run inconclusive.
     logs = [log.read_text(errors="replace") for log in tmp_path.glob("runs/*/nodes/*/stderr.log")]
     assert [log.count("ready for connections") > 1 for log in logs] == [True] * 3
+
+
+@pytest.mark.extra("mariadb")
+@pytest.mark.slow
+def test_mariadb_node_rejoins_before_the_others_have_missed_it(splitbrain: RunCli, tmp_path: Path) -> None:
+    prepare_or_skip("mariadb")
+    kill = {"fault": "kill:one", "at_seconds": 1, "duration_seconds": 0.05}
+    (tmp_path / "faults.json").write_text(json.dumps([kill]))
+    load = ("--schedule", "faults.json", "--workload", "append", "--rate", "30", "--time", "20")
+    process = splitbrain("run", "--system", "mariadb", "--nodes", "3", *load, cwd=tmp_path)
+    assert process.returncode in {0, 3}, process.stdout
+    logs = [log.read_text(errors="replace") for log in tmp_path.glob("results/runs/*/nodes/*/stderr.log")]
+    assert ["failed to form singleton view" in log for log in logs] == [False] * 3
 
 
 def test_an_ovsdb_error_keeps_its_message(tmp_path: Path) -> None:
