@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import pairwise
 
-from splitbrain.harness.analysis.majorities import list_majority_periods
 from splitbrain.harness.analysis.service import ServiceLog
 from splitbrain.harness.analysis.slumps import MIN_FAILED_UPDATES, Share, SlumpDetector
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -70,25 +69,23 @@ def _describe_vain_wait(log: RunLog, service: ServiceLog) -> Iterator[str]:
     """Requests that fail in the end, by a timeout or by the next fault, may have been lost, and so prove no hang."""
     if not service.long_failures or log.capabilities.is_deterministic:
         return
-    periods = [(each.restart_ns, each.end_ns) for each in list_calm_periods(log)]
-    periods += [(each.start_ns, each.end_ns) for each in list_majority_periods(log)]
     waits = [
         (max(since_ns, failure.invoked_ns), min(until_ns, failure.completed_ns))
-        for since_ns, until_ns in _iter_times_between_answers(service, periods)
+        for since_ns, until_ns in _iter_calm_times_between_answers(log, service)
         if until_ns - since_ns > log.max_outage_ns
         for failure in service.long_failures
     ]
     start_ns, end_ns = max(waits, key=lambda wait: wait[1] - wait[0], default=(0, 0))
     if end_ns - start_ns > log.max_outage_ns:
         yield (
-            f"not judged: although a majority was up, no request was answered for {(end_ns - start_ns) / SECOND:.1f} s,"
+            f"not judged: without a fault, no request was answered for at least {(end_ns - start_ns) / SECOND:.1f} s,"
             f" from {start_ns / SECOND:.1f} s on, while clients waited for requests that then failed; the store may"
             " have hung, and a shorter timeout lets them ask again"
         )
 
 
-def _iter_times_between_answers(service: ServiceLog, periods: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
-    for start_ns, end_ns in periods:
+def _iter_calm_times_between_answers(log: RunLog, service: ServiceLog) -> Iterator[tuple[int, int]]:
+    for _, end_ns, start_ns in list_calm_periods(log):
         answers = (each for each in service.select_between(start_ns, end_ns) if each.error is None)
         yield from pairwise([start_ns, *(min(each.completed_ns, end_ns) for each in answers), end_ns])
 

@@ -28,9 +28,10 @@ class Pause(NamedTuple):
     start_ns: int
     end_ns: int
     failures: Sequence[Reply]  # in the order of their invocations
-    has_ended: bool  # with a success, and not with its period or its load
+    has_ended: bool  # A success has followed in its period.
     held: Sequence[Reply] = ()  # until its end; listed only if it has outlasted the recovery timeout
     asked_ns: int = 0  # Since then some request has nearly always been open.
+    open_count: int = 0  # of the requests that were open at the end of the period, which may be why they failed
 
     @property
     def length_ns(self) -> int:
@@ -52,6 +53,10 @@ class Pause(NamedTuple):
     @property
     def is_hang(self) -> bool:
         return len(self.held) >= MIN_HELD_REQUESTS or (bool(self.held) and len(self.failures) >= MIN_REQUESTS)
+
+    @property
+    def has_waiting_clients(self) -> bool:
+        return bool(self.held) or self.open_count >= MIN_HELD_REQUESTS
 
     @property
     def unserved_ns(self) -> int:
@@ -79,6 +84,7 @@ def iter_pauses(
     list_witnesses = cache(lambda: list(_select_inside(all_kinds, *period)))
     moments = [(each.invoked_ns, False, each) for each in inside]
     moments += [(each.completed_ns, True, each) for each in inside if not each.error and each.completed_ns <= period[1]]
+    last_success_ns = max((at_ns for at_ns, is_success, _ in moments if is_success), default=0)
     waiting: list[Reply] = []
 
     def end_pause(end_ns: int, *, has_ended: bool) -> Pause:
@@ -86,11 +92,13 @@ def iter_pauses(
         is_held = end_ns - start_ns > timeout_ns and _list_held(inside, end_ns, timeout_ns)
         held = _list_held(list_witnesses(), end_ns, timeout_ns) if is_held else ()
         asked_ns = _find_asked_ns(waiting, timeout_ns) if held else 0
-        return Pause(start_ns, end_ns, [each for each in waiting if each.error], has_ended, held, asked_ns)
+        failed = [each for each in waiting if each.error]
+        failures = [each for each in failed if each.completed_ns <= period[1]]
+        return Pause(start_ns, end_ns, failures, has_ended, held, asked_ns, len(failed) - len(failures))
 
     def cut_pause() -> Pause:
         end_ns = min(period[1], max((each.completed_ns for each in waiting), default=0))
-        return end_pause(end_ns, has_ended=not waiting)
+        return end_pause(end_ns, has_ended=not waiting or end_ns < last_success_ns)
 
     for at_ns, is_success, request in sorted(moments, key=lambda moment: moment[:2]):
         if waiting and bisect(idle_ends_ns, waiting[-1].invoked_ns) < bisect(idle_ends_ns, at_ns):
@@ -105,13 +113,13 @@ def iter_pauses(
 
 
 def _select_inside(requests: Iterable[Reply], start_ns: int, end_ns: int) -> Iterator[Reply]:
-    """Another fault may have failed a request that reaches beyond the period.
+    """Another fault may have failed a request that was sent before the period.
 
-    TCP and most clients back off exponentially, so one that was sent before it may wait as long again.
+    TCP and most clients back off exponentially, so such a request may also wait as long again.
     """
     for request in requests:
         if request.error is not None:
-            if start_ns <= request.invoked_ns and request.completed_ns <= end_ns:
+            if start_ns <= request.invoked_ns:
                 yield request
         elif request.invoked_ns >= start_ns:
             yield request

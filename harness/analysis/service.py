@@ -106,7 +106,7 @@ class ServiceLog:
 
     def __init__(self, log: RunLog) -> None:
         self.replies: list[Reply] = []  # in the order of their completion
-        self.longest_answer_ns = 0  # of any request
+        self.longest_answer_ns = self._longest_request_ns = 0
         self.long_failures: list[Reply] = []  # that were open for longer than the recovery timeout
         self.idle_ends_ns: list[int] = []
         self._log = log
@@ -128,6 +128,7 @@ class ServiceLog:
             return None
         reply = _make_reply(invocation, event, self._find_period(invocation["t"], event["t"]))
         self.replies.append(reply)
+        self._longest_request_ns = max(self._longest_request_ns, reply.completed_ns - reply.invoked_ns)
         if reply.error is None:
             self.longest_answer_ns = max(self.longest_answer_ns, reply.completed_ns - reply.invoked_ns)
         elif self._is_long(reply.invoked_ns, reply.completed_ns):
@@ -142,11 +143,11 @@ class ServiceLog:
         return (each for reply in replies for each in reply.at_nodes if each.node == node) if node else replies
 
     def select_between(self, start_ns: int, end_ns: int) -> list[Reply]:
-        """Returns the replies that came in that time, and the later answers to requests that were open at its end."""
+        """Returns the replies that came in that time, and the later ones to requests that were open at its end."""
         key = attrgetter("completed_ns")
         first, last = bisect_left(self.replies, start_ns, key=key), bisect_right(self.replies, end_ns, key=key)
-        later = self.replies[last : bisect_right(self.replies, end_ns + self.longest_answer_ns, key=key)]
-        return self.replies[first:last] + [each for each in later if each.error is None and each.invoked_ns < end_ns]
+        later = self.replies[last : bisect_right(self.replies, end_ns + self._longest_request_ns, key=key)]
+        return self.replies[first:last] + [each for each in later if each.invoked_ns < end_ns]
 
     def _is_long(self, start_ns: int, end_ns: int) -> bool:
         return end_ns - start_ns > self._log.max_outage_ns

@@ -185,4 +185,6 @@ def build_image_with_buildkit(tag: str, dockerfile: Path) -> None:
         raise ClusterError(f"{problem}: install them") from error
     except subprocess.CalledProcessError as error:
         output = " ".join(line.strip() for line in error.stderr.strip().splitlines()[-3:])
-        raise ClusterError(f"{problem}, which failed, so the image {IMAGE_NOT_BUILT}: {output}") from error
+        if "did not complete successfully" in error.stderr:  # as BuildKit says of a step
+            raise ClusterError(f"the image {tag} {IMAGE_NOT_BUILT}: {output}") from error
+        raise ClusterError(f"{problem}, which failed: {output}") from error

@@ -158,8 +158,8 @@ class NodeOutput:
         since_ns = max(filter(None, seen_ns), default=NEVER_NS) - JUST_BEFORE_NS
         output: list[dict[str, Any]] = []
         for name, size in sizes.items():
-            crash_offset = start.offset if start and start.log == name else size
-            end = min(size, crash_offset + MAX_HANDLER_BYTES)
+            end = min(size, crash_offsets.get(name, size) + MAX_HANDLER_BYTES)
+            crash_offset = _locate_crash_start(start, name, times) if start else end
             if lines := self._read_tail_of_current_process(name, end=end):
                 before = self._read_tail_of_current_process(name, times.size_before(name, since_ns), crash_offset)
                 errors = select_errors(before) + select_errors(
@@ -197,6 +197,11 @@ class NodeOutput:
                 return file.read(max(0, end - start)).decode(errors="replace").splitlines()
         except FileNotFoundError:
             return []
+
+
+def _locate_crash_start(start: CrashStart, name: str, times: LogTimeIndex) -> int:
+    """A handler may announce its crash on standard error, while the log goes on in standard output."""
+    return start.offset if name == start.log else times.size_before(name, start.at_ns or NEVER_NS)
 
 
 def mask_exit_details(details: Mapping[str, Any]) -> dict[str, Any]:

@@ -50,14 +50,18 @@ def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]
         (pause, period)
         for pause, period in pauses
         if not pause.has_ended and pause.length_ns > limit_ns and pause.unserved_ns <= log.max_outage_ns
-        if pause.unserved_ns or pause.held
+        if pause.unserved_ns or pause.has_waiting_clients
     ]
     if brief:
         pause, period = max(brief, key=lambda each: each[0].length_ns)
         advice = f"; {ADVICE_PROMISE}" if period.is_clean and log.expected.survives_minority_loss is None else ""
         reason = "which ended before the recovery timeout"
         if period.end_ns - period.start_ns > log.max_outage_ns:
-            reason = HELD_TO_THE_END if pause.held else "but the requests do not show that for the whole timeout"
+            reason = (
+                HELD_TO_THE_END
+                if pause.has_waiting_clients
+                else "but the requests do not show that for the whole timeout"
+            )
         yield (
             f"not judged: although a majority was up and connected, no update succeeded for"
             f" {pause.length_ns / SECOND:.1f} s while {period.describe()}, {reason}{advice}"

@@ -164,10 +164,12 @@ def test_mariadb_node_rejoins_before_the_others_have_missed_it(splitbrain: RunCl
     kill = {"fault": "kill:one", "at_seconds": 1, "duration_seconds": 0.05}
     (tmp_path / "faults.json").write_text(json.dumps([kill]))
     load = ("--schedule", "faults.json", "--workload", "append", "--rate", "30", "--time", "20")
-    process = splitbrain("run", "--system", "mariadb", "--nodes", "3", *load, cwd=tmp_path)
+    system = ("--system", "mariadb", "--set", "snapshot=ON", "--skip-requests", "sql:table-generated", "--nodes", "3")
+    process = splitbrain("run", *system, *load, cwd=tmp_path)
     assert process.returncode in {0, 3}, process.stdout
     logs = [log.read_text(errors="replace") for log in tmp_path.glob("results/runs/*/nodes/*/stderr.log")]
     assert ["failed to form singleton view" in log for log in logs] == [False] * 3
+    assert sum(log.count("Shifting JOINED -> SYNCED") for log in logs) > 3
 
 
 def test_an_ovsdb_error_keeps_its_message(tmp_path: Path) -> None:

@@ -112,7 +112,8 @@ def test_outage_does_not_reach_across_an_idle_load(end, dropped, is_outage):
 def test_requests_that_fail_after_the_end_of_the_fault_leave_a_caveat():
     found, analysis = judge(hang_until_killed(3.1, 8.1), (kill(3, 8),), promise=True)
     assert not found
-    assert any("may have hung" in caveat for caveat in analysis.caveats)
+    assert any("the clients were waiting for earlier requests" in caveat for caveat in analysis.caveats)
+    assert analysis.longest_pause_seconds == pytest.approx(4.9, abs=0.2)
 
 
 def test_requests_that_wait_for_the_end_of_the_fault_leave_a_caveat():
