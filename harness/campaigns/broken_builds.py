@@ -33,5 +33,5 @@ def list_broken_builds(
         )
         last_good = next(worked, BuildIdentity())
         commits = find_commits_between(all_ranges, last_good, build)
-        name = results.cells[own[0]].plan.target_name
+        name = results.cells[own[0]].plan.builds_name
         yield BrokenBuild(name, build, [names[index] for index in own], error, last_good, commits)

@@ -257,7 +257,8 @@ def _get_store_key(cell: Cell) -> StoreKey:
 
 def _inspect_stores(cells: Sequence[Cell], progress: ProgressReporter) -> dict[StoreKey, CodeUnderTest]:
     stores = {}
-    for key in sorted({_get_store_key(cell) for cell in cells}):
+    others = [replace(cell, plan=replace(cell.plan, build=cell.plan.other_build)) for cell in cells]
+    for key in sorted({_get_store_key(cell) for cell in (*cells, *others) if cell.plan.build}):
         system, build, cluster, options = key
         try:
             stores[key] = inspect_code_under_test(system, build, cluster, progress.print_message, options)

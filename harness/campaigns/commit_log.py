@@ -25,7 +25,7 @@ class CommitLog:
     def open_history(self, cell: Cell) -> StoreHistory | None:
         """Returns None unless the cell's build comes from a repository, as an image or a planted bug does not."""
         plan = cell.plan
-        if plan.build != DEFAULT_BUILD and not plan.build.startswith("git:"):
+        if plan.tested_build != DEFAULT_BUILD and not plan.tested_build.startswith("git:"):
             return None
         if plan.system not in self._histories:
             try:
@@ -64,4 +64,5 @@ class CommitLog:
 
 
 def name_revision(cell: Cell) -> str:
-    return "HEAD" if cell.plan.build == DEFAULT_BUILD else cell.plan.build.removeprefix("git:")
+    build = cell.plan.tested_build
+    return "HEAD" if build == DEFAULT_BUILD else build.removeprefix("git:")

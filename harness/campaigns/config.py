@@ -38,6 +38,7 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seeds: str | tuple[int, ...]
     systems: tuple[str, ...] = (DEFAULT_PLAN.system,)
     builds: tuple[str, ...] = (DEFAULT_PLAN.build,)
+    other_build: str = ""  # to which `version` faults change the nodes
     clusters: tuple[str, ...] = (DEFAULT_PLAN.cluster,)
     # Fields that the file omits are UNSET. Their values are chosen later: by the defaults of `splitbrain run`, by the
     # store's adapter, or at random if the faults are `chaos`.

@@ -32,7 +32,8 @@ from splitbrain.harness.config.spec import (
 )
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import rebase_file_paths
-from splitbrain.harness.faults.catalog import expand_short_fault_name
+from splitbrain.harness.faults.admin.version import VERSION
+from splitbrain.harness.faults.catalog import expand_short_fault_name, parse_fault_type_from_name
 from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.revision_simulator import is_build_from_other_git_revision
@@ -211,6 +212,8 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
         "faults": matrix.faults,
     }
     explicit_fields = {field: value for field, value in optional_fields.items() if value is not msgspec.UNSET}
+    if matrix.other_build:
+        _validate_upgrades(matrix, explicit_fields.setdefault("faults", (VERSION.name,)))
     numeric_fields = {field: explicit_fields[field] for field in FIELDS_DRAWN_BY_CHAOS if field in explicit_fields}
     all_workloads = explicit_fields.get("workloads", [",".join(Plan().workloads)])
     all_faults = explicit_fields.get("faults", [",".join(Plan().faults)])
@@ -224,6 +227,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             role_counts=node_counts.by_role,
             block=matrix.block,
             build=build,
+            other_build=matrix.other_build,
             options=hide_secrets_in_options(filter(None, SETTINGS_SEPARATOR.split(options))),
             skip_adapter_check=matrix.skip_adapter_check,
             skip_requests=matrix.skip_requests,
@@ -233,6 +237,23 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
         )
         plan = copy_spec_with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
         yield record_settings_given_by_user(plan, explicit_fields)
+
+
+def _validate_upgrades(matrix: Matrix, all_faults: Iterable[str]) -> None:
+    if matrix.against:
+        raise UsageError("`other_build` and `against` each need a [[matrix]] of their own")
+    if matrix.other_build in matrix.builds:
+        raise UsageError(
+            f"`other_build` is {matrix.other_build}, which the nodes also begin with: name the earlier build,"
+            ' as in builds = ["git:v1.4"]'
+        )
+    for faults in all_faults:
+        names = map(expand_short_fault_name, _split_comma_list(faults))
+        if VERSION.name not in map(parse_fault_type_from_name, names):
+            raise UsageError(
+                f'with `other_build`, each entry of `faults` must change the build: write "{VERSION.name},{faults}",'
+                " or move it to another [[matrix]]"
+            )
 
 
 def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:

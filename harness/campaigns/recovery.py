@@ -59,6 +59,7 @@ class StoredRun(msgspec.Struct):
     symptoms: list[Finding] = []
     observation: Observation | None = None
     build_identity: BuildIdentity = BuildIdentity()
+    other_build_identity: BuildIdentity = BuildIdentity()
 
     def to_run_result(self, folder: Path) -> RunResult:
         return replace(
@@ -77,6 +78,7 @@ class StoredRun(msgspec.Struct):
             symptoms=self.symptoms,
             observation=self.observation,
             build_identity=self.build_identity,
+            other_build_identity=self.other_build_identity,
         )
 
 

@@ -62,12 +62,12 @@ def read_samples(folder: Path) -> list[Sample]:
 def _name_setup(plan: Plan, peers: Sequence[Plan]) -> str:
     """Leaves out the build and the settings that all peers share, since those of a nightly build change every night."""
     usual = Plan()
-    build = plan.build if any(peer.build != plan.build for peer in peers) else usual.build
+    if all(peer.tested_build == plan.tested_build for peer in peers):
+        plan = plan.replace_tested_build(usual.build)
     options = omit_secret_settings(each for each in plan.options if any(each not in peer.options for peer in peers))
     label = format_campaign_configuration_label(
         replace(
             plan,
-            build=build,
             options=options,
             seconds=usual.seconds,
             block=usual.block,

@@ -276,7 +276,8 @@ class CampaignResults:
         tally = self.tallies[result.cell]
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds
-        verdicts = self.verdicts.setdefault((result.cell, result.record.build_identity), Counter())
+        identity = result.record.identify_tested_build(self.cells[result.cell].plan)
+        verdicts = self.verdicts.setdefault((result.cell, identity), Counter())
         seen = result.record.observation or Observation("", ConditionSet())
         is_cut_short = not (seen.is_complete and _has_started(result.record))
         self._count_start(tally, result)
@@ -381,7 +382,7 @@ class CampaignResults:
         return FailureExample(
             result.cell,
             row.seed,
-            result.record.build,
+            cell.plan.builds_name if cell.plan.other_build else result.record.build,
             reason,
             sum(row.operations),
             command,

@@ -157,7 +157,8 @@ def _validate_named_faults(plan: Plan) -> None:
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")
     if VERSION.name in map(parse_fault_type_from_name, plan.faults) and not plan.other_build:
         raise UsageError(
-            f"{VERSION.name} faults change nodes to another build: name it, as in --other-build git:HEAD~1"
+            f"{VERSION.name} faults change nodes to another build: name it with --other-build, or with"
+            " `other_build` in a campaign's [[matrix]]"
         )
     if plan.block != 1:
         raise UsageError('`block` makes one run of several seeds, which only chaos can: add faults = ["chaos"]')

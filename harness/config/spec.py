@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
-from typing import TypeVar
+from typing import Self, TypeVar
 
 import msgspec
 
@@ -26,6 +26,7 @@ EXTERNAL_CLUSTER = "elsewhere"
 EXTERNAL_CLUSTER_OPTION = "external"
 CLUSTER_TYPES = ("local", "docker", "sim", EXTERNAL_CLUSTER)
 CLUSTER_OPTION_VALUES = ("local", "docker", "sim", EXTERNAL_CLUSTER_OPTION)
+NEWEST_BUILDS = (DEFAULT_BUILD, "git:HEAD")
 
 # The value of `--faults` that injects a random mix of the fault types that the cluster supports.
 CHAOS = "chaos"
@@ -132,10 +133,37 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """
         if self.system == BUILTIN:
             return self.build
-        parts = [self.system.partition(".py")[0].rpartition("/")[2]]
+        parts = [self._store_name]
         if self.build != DEFAULT_BUILD:
             parts.append(self.build)
         return " ".join([*parts, *self.options])
+
+    @property
+    def tests_other_build(self) -> bool:
+        """Returns whether this is an upgrade from a fixed build to the one under development, which nights follow."""
+        if self.build.startswith("image:") and self.other_build.startswith("image:"):
+            return True
+        return self.other_build in NEWEST_BUILDS and self.build not in NEWEST_BUILDS
+
+    @property
+    def tested_build(self) -> str:
+        return self.other_build if self.tests_other_build else self.build
+
+    def replace_tested_build(self, build: str) -> Self:
+        return msgspec.structs.replace(self, **{"other_build" if self.tests_other_build else "build": build})
+
+    @property
+    def builds_name(self) -> str:
+        """Is `target_name`, or names both builds with the tested one first, as in "etcd current (from git:v3.5)"."""
+        if not self.other_build:
+            return self.target_name
+        store = [] if self.system == BUILTIN else [self._store_name]
+        other = f"(from {self.build})" if self.tests_other_build else f"(to {self.other_build})"
+        return " ".join([*store, self.tested_build, *self.options, other])
+
+    @property
+    def _store_name(self) -> str:
+        return self.system.partition(".py")[0].rpartition("/")[2]
 
     @property
     def varies_settings(self) -> bool:

@@ -64,7 +64,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     """
     run = read_run(failed_run)
     build_option = ""
-    if scenario.plan.build.startswith("git:"):
+    if scenario.plan.build.startswith("git:") and not scenario.plan.tests_other_build:
         # The generated regression test must run against the current checkout. If the test were pinned to the failing
         # revision, it would keep failing after the bug is fixed.
         revision = (run.metadata.get("build") or {}).get("revision")

@@ -184,7 +184,7 @@ def _build_banner_variables(run: RunFiles, outcome: Outcome, overview: Overview 
     return {
         "outcome_label": OUTCOME_LABELS[outcome],
         "headline": capitalize_sentence(headline, run.nodes),
-        "build": read_build_identity(run.metadata).describe(_read_build_name(run)),
+        "build": _describe_builds(run),
         "cluster_summary": _summarize_cluster(run),
         "duration_summary": _summarize_duration(run),
         "operations_summary": _summarize_operation_counts(run),
@@ -287,6 +287,14 @@ def _format_rerun_command(run: RunFiles, overview: Overview | None) -> str:
     if run.coverage is not None and overview:
         return overview.commands["replay"]
     return str(run.metadata.get("command") or "")
+
+
+def _describe_builds(run: RunFiles) -> str:
+    first = read_build_identity(run.metadata).describe(_read_build_name(run))
+    if not (name := run.stored_plan.get("other_build")):
+        return first
+    other = read_build_identity({"build_identity": run.metadata.get("other_build_identity", {})})
+    return f"{first}, changing to {other.describe(str(name))}"
 
 
 def _read_build_name(run: RunFiles) -> str:

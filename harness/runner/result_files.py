@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
@@ -60,6 +61,7 @@ def write_results(
     result = make_run_result_from_analysis(scenario, log, analysis, metadata["command"])
     result.run = str(folder.path)
     result.build_identity = metadata["build_identity"]
+    result.other_build_identity = metadata.get("other_build_identity", BuildIdentity())
     result.wall_seconds = round(folder.age_seconds(), 3)
     result.promises = summarize_consensus_properties(log, analysis)
     result.coverage = coverage

@@ -28,6 +28,7 @@ class RunMetadata(TypedDict):
     build: dict[str, Any]
     build_identity: BuildIdentity
     other_build: NotRequired[dict[str, Any]]
+    other_build_identity: NotRequired[BuildIdentity]
     system: dict[str, Any]
     cluster: str
     workload: tuple[str, ...]
@@ -60,7 +61,9 @@ def collect_run_metadata(
         "command": mask_secrets_in_run_names(restore_declared_choices(command)),
     }
     if adapter.other_build:
-        metadata["other_build"] = {"name": plan.other_build, **adapter.other_build.metadata}
+        other = adapter.other_build
+        metadata["other_build"] = {"name": plan.other_build, **other.metadata}
+        metadata["other_build_identity"] = other.identify_build(plan.other_build, other.describe_system()["version"])
     if cluster_capabilities(plan.cluster).is_deterministic:
         metadata["simulator"] = hash_simulator_sources()
     return metadata

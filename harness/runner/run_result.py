@@ -99,6 +99,10 @@ class RunResult(msgspec.Struct):
     omitted_requests: list[str] = []  # the kinds of request that the search left out in this run
     observation: Observation | None = None  # None for simulated runs, and for those of earlier releases
     build_identity: BuildIdentity = BuildIdentity()  # unknown for a run without a folder
+    other_build_identity: BuildIdentity = BuildIdentity()
+
+    def identify_tested_build(self, plan: Plan) -> BuildIdentity:
+        return self.other_build_identity if plan.tests_other_build else self.build_identity
 
     @property
     def headline(self) -> str:

@@ -97,7 +97,7 @@ class Reproducer(ABC):
         if is_cut and self.cut_seconds:
             # So little is left after a failure that the live check would cost more than it saves.
             plan = replace(plan, seconds=self.cut_seconds, stop_at_violation=False)
-        return replace(plan, build=f"git:{commit}", skip_adapter_check=skips_check)
+        return replace(plan.replace_tested_build(f"git:{commit}"), skip_adapter_check=skips_check)
 
     def learn(self, failed_ns: int | None, *, is_complete: bool) -> None:
         """Adapts the later runs to one that had the failure at this time, or not at all."""

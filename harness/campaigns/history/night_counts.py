@@ -41,14 +41,14 @@ class NightBuilds:
         for cell_index, identity in results.verdicts:
             if identity:
                 plan = self._cells[cell_index].plan
-                self._recorded.setdefault((plan.target_name, plan.cluster), set()).add(identity)
+                self._recorded.setdefault((plan.builds_name, plan.cluster), set()).add(identity)
 
     def identify(self, cell_index: int, recorded: BuildIdentity) -> BuildIdentity:
         plan = self._cells[cell_index].plan
         # A worker gets the built-in store's sources without their repository.
-        if plan.system == BUILTIN and not plan.build.startswith(("git:", "image:")) and not recorded.commit:
+        if plan.system == BUILTIN and not plan.tested_build.startswith(("git:", "image:")) and not recorded.commit:
             return self._working_tree
-        others = self._recorded.get((plan.target_name, plan.cluster), set())
+        others = self._recorded.get((plan.builds_name, plan.cluster), set())
         return next(iter(others)) if not recorded and len(others) == 1 else recorded
 
 
@@ -58,7 +58,7 @@ def count_combinations(metadata: CampaignMetadata, results: CampaignResults) -> 
     totals: dict[tuple[str, str, BuildIdentity], Counter[RunVerdict]] = {}
     scenarios = {name: cell for name, cell in zip(names, metadata.cells, strict=True) if cell.scenario}
     for (cell_index, recorded), verdicts in sorted(results.verdicts.items(), key=lambda item: item[0][0]):
-        key = names[cell_index], metadata.cells[cell_index].plan.target_name, builds.identify(cell_index, recorded)
+        key = names[cell_index], metadata.cells[cell_index].plan.builds_name, builds.identify(cell_index, recorded)
         totals.setdefault(key, Counter()).update(verdicts)
     return [_count_verdicts(*key, verdicts, scenarios.get(key[0])) for key, verdicts in totals.items()]
 

@@ -121,9 +121,9 @@ def name_combinations(cells: Sequence[Cell]) -> list[str]:
     names = []
     for cell in cells:
         plan = replace(cell.plan, options=omit_secret_settings(cell.plan.options), block=Plan().block)
-        peers = {other.plan.build for other in cells if other.plan.system == plan.system and not other.regression}
-        if plan.build.startswith(("git:", "image:")) and peers == {plan.build}:
-            plan = replace(plan, build=DEFAULT_BUILD)
+        peers = {each.plan.tested_build for each in cells if each.plan.system == plan.system and not each.regression}
+        if plan.tested_build.startswith(("git:", "image:")) and peers == {plan.tested_build}:
+            plan = plan.replace_tested_build(DEFAULT_BUILD)
         if cell.regression:
             names.append(replace(cell, plan=plan).label)
         else:

@@ -47,7 +47,7 @@ def _generate_rows(
     for result in jobs:
         if result.is_rerun:
             continue
-        identity = builds.identify(result.cell, result.record.build_identity)
+        identity = builds.identify(result.cell, result.record.identify_tested_build(metadata.cells[result.cell].plan))
         for row in result.rows:
             name = row.run or results.rerun_folders.get((result.cell, row.seed), "")
             index_row = _make_index_row(results.folder, metadata.cells[result.cell], result, row, name, identity)

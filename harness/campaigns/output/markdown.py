@@ -164,7 +164,7 @@ def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[st
             cluster += ", regression"
         workloads = dict.fromkeys(name for record in records for name in record.workload)
         planned = plan.workloads if has_chosen_workloads(plan) else ()
-        yield plan.target_name, cluster, ", ".join(workloads or planned), ", ".join(plan.faults) or "none"
+        yield plan.builds_name, cluster, ", ".join(workloads or planned), ", ".join(plan.faults) or "none"
 
 
 def format_github_annotations(report: CampaignReport, failures: Sequence[FailureState]) -> list[str]:

@@ -1,0 +1,154 @@
+"""Tests nights of upgrades, with a real store whose repository changes its disk format."""
+
+import json
+
+import pytest
+
+from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.history.records import name_combinations
+from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.scripted_bisection import commit_all, create_repository, run_git
+
+SERVER = """
+import json, os, sys
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+SUFFIXES = [".v1"]
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        key, value = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        files = [Path(key.encode().hex() + suffix) for suffix in SUFFIXES]
+        if value is not None:
+            Path("new").write_text(json.dumps(value))
+            os.replace("new", files[0])
+        body = next((file.read_bytes() for file in files if file.exists()), b"null")
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+HTTPServer.request_queue_size = 100
+HTTPServer((sys.argv[1], int(sys.argv[2])), Handler).serve_forever()
+"""
+ADAPTER = """
+import sys
+from splitbrain.systems import System, http_request
+
+class Store(System):
+    repository = "store"
+    workloads = ("read-write",)
+
+    def command(self, node, _nodes):
+        return [sys.executable, "-I", "-S", self.source / "server.py", node.host, node.port]
+
+    def read(self, node, key):
+        return http_request(node, "POST", "/", [key, None]).json
+
+    def write(self, node, key, value):
+        http_request(node, "POST", "/", [key, value])
+"""
+CAMPAIGN = """
+name = "nightly"
+bisect = {bisect}
+time = "20m"
+[[matrix]]
+systems = ["adapter.py"]
+builds = ["git:v1"]
+other_build = "current"
+faults = ["version:upgrade"]
+seeds = "fresh {count}"
+skip_adapter_check = true
+nodes = 1
+rate = 50
+time = 10
+"""
+
+
+def change_format(folder, suffixes, subject):
+    (folder / "store/server.py").write_text(SERVER.replace('[".v1"]', json.dumps(suffixes)))
+    return commit_all(folder / "store", subject)
+
+
+def run_night(splitbrain, folder, *, bisect=False, count=1):
+    (folder / "nightly.toml").write_text(CAMPAIGN.format(bisect=str(bisect).lower(), count=count))
+    result = splitbrain("campaign", "nightly.toml", "--jobs", "1", "--skip-experiments", cwd=folder)
+    return result.returncode, (folder / "results/nightly/summary.md").read_text()
+
+
+@pytest.fixture
+def project(tmp_path):
+    create_repository(tmp_path / "store", [SERVER], "server.py")
+    run_git(tmp_path / "store", "tag", "v1")
+    (tmp_path / "adapter.py").write_text(ADAPTER)
+    return tmp_path
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bisect", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_night_passes_a_new_format_until_it_loses_the_old_data(splitbrain, project, bisect):
+    good = change_format(project, [".v2", ".v1"], "Write a new format")
+    status, summary = run_night(splitbrain, project)
+    assert status == 0
+    assert f"adapter current (from git:v1) at {good[:12]}" in summary
+
+    guilty = change_format(project, [".v2"], "Forget the old format")
+    (project / "store/notes.txt").write_text("A later change.")
+    bad = commit_all(project / "store", "Add notes")
+    status, summary = run_night(splitbrain, project, bisect=bisect)
+    assert status == 1
+    assert f"adapter current (from git:v1) at {bad[:12]}" in summary
+    assert "adapter current (from git:v1)" in splitbrain("triage", cwd=project).stdout
+    if bisect:
+        (bisection,) = json.loads((project / "results/nightly/bisections.json").read_text())
+        assert [each["commit"] for each in bisection["suspects"]] == [guilty]
+
+
+def expand(tmp_path, **keys):
+    return expand_campaign(Campaign("nightly", (Matrix(seeds="1..2", **keys),)), tmp_path / "nightly.toml", "nightly")
+
+
+def test_faults_are_changes_of_the_build_by_default(tmp_path):
+    (cell,) = expand(tmp_path, other_build="bug:no-dedup")
+    assert (cell.plan.faults, cell.plan.other_build) == (("version",), "bug:no-dedup")
+
+
+@pytest.mark.parametrize(
+    "keys, message",
+    [
+        ({"other_build": "git:v1", "faults": ("version", "chaos")}, 'write "version,chaos"'),
+        ({"other_build": "git:v1", "against": "git:v1"}, "each need a"),
+        ({"other_build": "current"}, "name the earlier build"),
+        ({"faults": ("version",)}, "`other_build` in a campaign"),
+    ],
+)
+def test_matrix_that_would_test_no_upgrade_is_refused(tmp_path, keys, message):
+    with pytest.raises(UsageError, match=message):
+        expand(tmp_path, **keys)
+
+
+@pytest.mark.parametrize(
+    "build, other_build, name",
+    [
+        ("git:v1", "current", "etcd current (from git:v1)"),
+        ("image:etcd:1", "image:etcd:2", "etcd image:etcd:2 (from image:etcd:1)"),
+        ("current", "git:v1", "etcd current (to git:v1)"),
+        ("git:main", "git:v1", "etcd git:main (to git:v1)"),
+        ("git:v1", "", "etcd git:v1"),
+    ],
+)
+def test_tested_build_comes_first(build, other_build, name):
+    assert Plan(system="etcd", build=build, other_build=other_build).builds_name == name
+
+
+def test_nightly_image_keeps_its_combination_unlike_a_new_release(tmp_path):
+    def name(release, nightly):
+        return name_combinations(expand(tmp_path, clusters=("docker",), builds=(release,), other_build=nightly))
+
+    assert name("image:a:1", "image:a:0101") == name("image:a:1", "image:a:0102") != name("image:a:2", "image:a:0102")
