@@ -65,7 +65,7 @@ COMMANDS = {
     "export": CommandEntry("export", "export_failing_run", "Export a failing run, so that others can reproduce it."),
     "campaign": CommandEntry("campaign", "run_test_campaign", "Run many combinations of builds, faults and seeds."),
     "triage": CommandEntry(
-        "triage", "list_or_mark_campaign_failures", "Group a campaign's failures by cause, and mark known ones."
+        "triage", "list_or_mark_campaign_failures", "List a campaign's failures, and mark them as known or fixed."
     ),
     "keep": CommandEntry("keep", "keep_failure_as_regression_test", "Keep a failure as a regression test."),
     "compare": CommandEntry("compare", "compare_store_builds", "Compare two builds under the same load and faults."),

@@ -43,7 +43,7 @@ ALL_COMMANDS = {command.text: command for page in PAGES for command in list_comm
     ],
 )
 def test_expected_output_is_compared_without_its_numbers(line: str, *, matches: bool) -> None:
-    output = "read  12 at 2,000 s, a stale read: only 3\npass  every coverage requirement was met\n"
+    output = "read  12 at 2,000 s, a stale read: only 3\npass  the store was tested enough\n"
     output += "Only 60, 61 or 62 was possible\n"
     assert is_line_in_output(line, output) is matches
 

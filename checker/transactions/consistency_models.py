@@ -219,15 +219,28 @@ def list_violated_and_possible_models(anomalies: Iterable[str]) -> Mapping[str, 
     return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}
 
 
+def list_models_to_try(anomalies: Iterable[str]) -> list[str]:
+    """Returns the strongest models that allow these anomalies, except those whose own have not been searched for."""
+    excluded = {*_classify_models(frozenset(anomalies))[0], *_CONFIRMED_THROUGH}
+    return _select_strongest([model for model in WEAKER_MODELS if model not in excluded])
+
+
+def _select_strongest(models: list[str]) -> list[str]:
+    implied, pending = set[str](), list(models)
+    while pending:
+        weaker = set(WEAKER_MODELS[pending.pop()]) - implied
+        implied |= weaker
+        pending += weaker
+    return [model for model in models if model not in implied]
+
+
 @cache
 def _classify_models(anomalies: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
     ruled_out = tuple(
         model for model in WEAKER_MODELS if any(model_forbids_anomaly(model, anomaly) for anomaly in anomalies)
     )
     weakest_ruled_out = tuple(model for model in ruled_out if set(WEAKER_MODELS[model]).isdisjoint(ruled_out))
-    remaining = [model for model in WEAKER_MODELS if model not in ruled_out]
-    implied = {weaker for model in remaining for weaker in WEAKER_MODELS[model]}
-    strongest_remaining = tuple(model for model in remaining if model not in implied)
+    strongest_remaining = tuple(_select_strongest([model for model in WEAKER_MODELS if model not in ruled_out]))
     return ruled_out, weakest_ruled_out, strongest_remaining
 
 

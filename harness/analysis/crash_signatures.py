@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from splitbrain.harness.diagnosis.error_signature import mask_crash_message
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.nodes.crash_kinds import find_exit_signal
+from splitbrain.harness.nodes.crashes.last_words import strip_json_fields
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
 from splitbrain.harness.nodes.crashes.site import list_call_path
 from splitbrain.harness.nodes.error_lines import CRASH_LINE, shorten_for_quoting
@@ -69,5 +70,6 @@ def _format_call_path(crash: Crash) -> tuple[str, ...]:
 
 def _mask_last_words(crash: Crash) -> str:
     """Hides only numbers and folders, since what the signature hides may be what tells two bugs apart."""
-    lines = (NUMBERS.sub("#", FOLDERS.sub("", mask_secrets(line))) for line in crash.last_words or [crash.message])
+    texts = (strip_json_fields(mask_secrets(line)) for line in crash.last_words or [crash.message])
+    lines = (NUMBERS.sub("#", FOLDERS.sub("", text)) for text in texts)
     return " / ".join(dict.fromkeys(filter(None, [*lines, crash.site]))) or "nothing"

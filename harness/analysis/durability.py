@@ -96,7 +96,7 @@ def _describe_unpromised_survival(log: RunLog) -> Iterator[str]:
     cuts = _list_cuts_of_durable_nodes(log)
     if log.expected.survives_power_cuts or not cuts:
         return
-    yield "no loss was excused: despite survives_power_cuts = False, a lost update would have been a violation"
+    yield "despite survives_power_cuts = False, a lost update would have been a violation"
     if not any(losses.damaged_file_count or losses.reverted_name_count for _, losses in cuts):
         yield f"not tested: the loss of unsynced data, since no power cut met any; {ADVICE_LONGER_RUN}"
 

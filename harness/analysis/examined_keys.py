@@ -14,7 +14,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.workloads.generator import Op
 
 
-class Observation(StrEnum):
+class ReadState(StrEnum):
     OBSERVED = "observed"
     LAGGING = "lagging"  # Its last response still lacked an update that the store has.
     UNOBSERVED = "unobserved"  # It refused, redirected or was down.
@@ -23,7 +23,7 @@ class Observation(StrEnum):
 class ExaminedKey(msgspec.Struct, frozen=True):
     workload: str
     key: Any
-    nodes: dict[str, Observation]
+    nodes: dict[str, ReadState]
     errors: dict[str, str]  # the last error of each unobserved node, if it gave one
 
 
@@ -32,7 +32,7 @@ def list_examined_keys(log: RunLog, verdicts: Mapping[str, Verdict]) -> list[Exa
 
 
 def _summarize_key(log: RunLog, workload: str, fate: Fate) -> ExaminedKey:
-    nodes = dict.fromkeys(log.plan.topology.client_nodes, Observation.UNOBSERVED)
+    nodes = dict.fromkeys(log.plan.topology.client_nodes, ReadState.UNOBSERVED)
     errors = {}
     final_ops = set()
     for event in log.history:
@@ -44,10 +44,10 @@ def _summarize_key(log: RunLog, workload: str, fate: Fate) -> ExaminedKey:
             errors.update({attempt["node"]: attempt["error"] for attempt in event.get("attempts", ())})
             node = log.operations.responders.get(event.get("op", ""), event.get("node"))
             if event["type"] == "ok" and node in nodes:
-                nodes[node] = Observation.OBSERVED
+                nodes[node] = ReadState.OBSERVED
     for last in fate.last_responses:
         lags = fate.anomaly is Anomaly.STALE and last.is_final and last.has_update is False
-        if lags and last.event.node and nodes.get(last.event.node) is Observation.OBSERVED:
-            nodes[last.event.node] = Observation.LAGGING
-    errors = {node: error for node, error in errors.items() if error and nodes.get(node) is Observation.UNOBSERVED}
+        if lags and last.event.node and nodes.get(last.event.node) is ReadState.OBSERVED:
+            nodes[last.event.node] = ReadState.LAGGING
+    errors = {node: error for node, error in errors.items() if error and nodes.get(node) is ReadState.UNOBSERVED}
     return ExaminedKey(workload, fate.key, nodes, errors)

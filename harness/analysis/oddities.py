@@ -57,12 +57,12 @@ def _describe_unjudged_slumps(log: RunLog, slumps: SlumpDetector) -> Iterator[st
         # The usual share may rest on too few requests for a slump to be beyond chance.
         if slump.goes_on or (slump.is_mixed and share.total - 2 * share.answered >= MIN_FAILED_UPDATES):
             yield (
-                f"not judged: at the end of the load, {service.node or 'the store'} answered only {share.answered} of"
+                f"at the end of the load, {service.node or 'the store'} answered only {share.answered} of"
                 f" {share.total} {service.operations}; earlier it had answered"
                 f" {slump.seen.answered} of {slump.seen.total}"
             )
     for streak in slumps.list_stuck_keys():
-        yield f"not judged: the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"
+        yield f"the last {len(streak.failures)} updates of key {streak.key} failed ({streak.workload})"
 
 
 def _describe_vain_wait(log: RunLog, service: ServiceLog) -> Iterator[str]:
@@ -78,7 +78,7 @@ def _describe_vain_wait(log: RunLog, service: ServiceLog) -> Iterator[str]:
     start_ns, end_ns = max(waits, key=lambda wait: wait[1] - wait[0], default=(0, 0))
     if end_ns - start_ns > log.max_outage_ns:
         yield (
-            f"not judged: without a fault, no request was answered for at least {(end_ns - start_ns) / SECOND:.1f} s,"
+            f"without a fault, no request was answered for at least {(end_ns - start_ns) / SECOND:.1f} s,"
             f" from {start_ns / SECOND:.1f} s on, while clients waited for requests that then failed; the store may"
             " have hung, and a shorter timeout lets them ask again"
         )

@@ -47,13 +47,11 @@ def _find_flaw(signature: str) -> str | None:
     if parsed.name in ANOMALY_TYPES:
         return None
     if GROUP_ID.fullmatch(parsed.name):
-        return f"it is the id of a group; remove the entry, and run `triage --known {parsed.name}`"
+        return f"it is the id of a failure; remove the entry, and run `triage --known {parsed.name}`"
     if parsed.rule in ANOMALY_TYPES:
         name, valid_names = parsed.detail, {*NODE_ROLE_PHRASES, *RECOVERY_STEPS}
     elif not parsed.rule or " " in parsed.rule or parsed.store.count(": ") > 1:
-        return (
-            'a signature is not the title of a group, but such as "etcd: exit/signal 11"; `triage --known ID` writes it'
-        )
+        return 'a signature is no title, but such as "etcd: exit/signal 11"; `triage --known ID` writes it'
     elif ":" in parsed.rule:
         return "a space must follow the colon after the store"
     else:

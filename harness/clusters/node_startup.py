@@ -144,7 +144,10 @@ class NodeStartup:
         if problem := self._readiness_problems.get(name):
             return f"was not ready after {seconds:g} s ({problem})"
         port = self._topology.port_of(name)
-        return f"accepted no connection at `port` ({port}) in {seconds:g} s (standby nodes must listen there, too)"
+        return (
+            f"accepted no connection at `port` ({port}) in {seconds:g} s (standby nodes must listen there too, and at"
+            " `node.host`: local nodes all have this machine's host name)"
+        )
 
     def _build_not_serving_error(self, name: str, problem: str) -> NodeNotServingError:
         output = self._nodes[name].output

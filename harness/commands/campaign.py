@@ -60,9 +60,9 @@ from splitbrain.harness.util.text import format_count
 MAX_REASONS = 5
 HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as listed in a TOML file.
 
-Failures with the same cause form one group, with a minimal example. Mark groups as known with `splitbrain triage`, so
-that only new failures make the campaign fail. If the store has a repository, the campaign bisects them. After Ctrl-C or
-a crash, the same command resumes the campaign.
+Each failure is listed once, with its best example. Mark failures as known with `splitbrain triage`, so that only new
+ones make the campaign fail. If the store has a repository, the campaign bisects them. After Ctrl-C or a crash, the same
+command resumes the campaign.
 
 The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. The index.html in its parent folder lists
 all runs.
@@ -210,9 +210,11 @@ def _print_campaign_summary(
             print_lines_with_label("", *f"cause: {group.cause}".splitlines())
     print_absent_failures(failures)
     print_broken_builds(report.broken_builds)
-    print_lines_with_label("no verdict", *_list_runs_without_verdict(report))
-    print_lines_with_label("symptoms", *(f"not seen before: {each.title}" for each in list_new_symptoms(report)))
-    print_lines_with_label("excused", *(group.title for group in report.excused_crashes))
+    print_lines_with_label("not tested", *_list_runs_without_verdict(report))
+    print_lines_with_label(
+        "also", *(f"new, but probably part of another failure: {each.title}" for each in list_new_symptoms(report))
+    )
+    print_lines_with_label("expected", *(group.title for group in report.excused_crashes))
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
     for bisection in read_bisections(report.folder):
@@ -252,7 +254,7 @@ def _list_runs_without_verdict(report: CampaignReport) -> list[str]:
     tolerated = report.tolerated_runs
     for index, tally in enumerate(report.results.tallies):
         for reason, count in () if report.results.is_build_broken(index) else tally.no_result_reasons.items():
-            counts[f"{', tolerated' if index in tolerated else ''}: {reason}"] += count
+            counts[f"{', allowed' if index in tolerated else ''}: {reason}"] += count
     lines = [format_count(count, "run") + reason for reason, count in counts.most_common(MAX_REASONS)]
     return [*lines, "further reasons are on the page"] if len(counts) > MAX_REASONS else lines
 

@@ -190,7 +190,7 @@ def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | 
     required = _index_settings_by_name(hide_secrets_in_options(claim.required_settings))
     for name, setting in _index_settings_by_name(user_settings).items():
         if name in required and setting != required[name]:
-            return f"the report used {required[name]}; with {setting}, the same finding can have another cause"
+            return f"the report used {required[name]}; with {setting}, the same failure can have another cause"
     return None
 
 

@@ -33,7 +33,7 @@ HELP = """Regenerate the report of a run from its files, and print the path of t
 This is useful after an update of Splitbrain, or if the first report could not be written.
 
 With --reanalyze, this version of Splitbrain judges the run again, without a cluster, and shows what differs from the
-stored verdict. That changes no file. The exit status is then that of the new outcome.
+stored outcome. That changes no file. The exit status is then that of the new outcome.
 
 Examples:
   splitbrain report latest
@@ -47,7 +47,7 @@ def regenerate_run_report(
     out: ResultsOption = "results",
     json: JsonOption = False,
     reanalyze: Annotated[
-        bool, typer.Option("--reanalyze", help="Judge the run again, and show what differs from its stored verdict.")
+        bool, typer.Option("--reanalyze", help="Judge the run again, and show what differs from its stored outcome.")
     ] = False,
 ) -> None:
     folder = find_run_folder(Path(out), run)

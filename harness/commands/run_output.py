@@ -58,7 +58,7 @@ def print_run_result(
         overview = build_overview(read_run(Path(record.run)))
     if overview:
         print_overview(overview)
-        print_lines_with_label("excused", *summarize_excused_crashes(record.excused_crashes))
+        print_lines_with_label("expected", *summarize_excused_crashes(record.excused_crashes))
     else:
         print_findings(record.outcome, record.findings)
         _print_statistics(record, with_coverage=with_coverage, with_limits=with_limits)
@@ -96,7 +96,7 @@ def print_overview(overview: Overview) -> None:
 
 def _print_statistics(record: RunResult, *, with_coverage: bool, with_limits: bool) -> None:
     if record.outcome != Outcome.PASS:
-        print_lines_with_label("excused", *summarize_excused_crashes(record.excused_crashes))
+        print_lines_with_label("expected", *summarize_excused_crashes(record.excused_crashes))
         print_lines_with_label("caveats", *record.caveats)
     elif with_limits:
         print_limits_of_passes([record])
@@ -121,7 +121,7 @@ def print_limits_of_passes(records: Sequence[RunResult]) -> None:
     pauses_seconds = (record.longest_pause_seconds for record in records if record.outcome == Outcome.PASS)
     print_lines_with_label("pause", *describe_longest_pause(pauses_seconds))
     crashes = [crash for record in records for crash in record.excused_crashes]
-    print_lines_with_label("excused", *summarize_excused_crashes(crashes))
+    print_lines_with_label("expected", *summarize_excused_crashes(crashes))
     print_lines_with_label("caveats", *summarize_caveats(records))
     lines = describe_roles_missed_by_faults(count_faults_in_conclusive_runs(records))
     if lines and len(records) > 1:

@@ -75,7 +75,7 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
         if group.experiment:
             details += [f"    {line}" for line in group.experiment.list_lines_without(group.needs)]
         if not group.is_primary:
-            details.append('    the report begins with another failure, and has this one under "Other findings":')
+            details.append('    the report begins with another failure, and has this one under "Other failures":')
         page = Path(group.run, "report.html")
         details.append(f"    {relative_to_cwd(page if page.is_file() else page.parent)}")
     headline = f"{format_count(len(results), 'run')}: {format_outcome_counts(outcomes)}"

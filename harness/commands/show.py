@@ -47,7 +47,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 HELP = """Print a summary of a run.
 
-For a violation, the summary has the anomaly, what happened before it, the operations that show it, and the next
+For a violation, the summary has the failure, what happened before it, the operations that show it, and the next
 commands.
 
 Examples:
@@ -116,7 +116,7 @@ def print_saved_run_summary(
 
 
 def _print_what_was_left_out(files: RunFiles) -> None:
-    print_lines_with_label("excused", *describe_excused_crashes(files.excused_crashes))
+    print_lines_with_label("expected", *describe_excused_crashes(files.excused_crashes))
     print_lines_with_label("lowered", *describe_lowered(files.lowered))
     print_lines_with_label("not checked", *describe_skipped_checks(files.skipped_checks))
 

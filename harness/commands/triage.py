@@ -69,7 +69,7 @@ from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count, join_with_and
 
-HELP = """Group the failures of a campaign by cause, and mark groups as known or fixed.
+HELP = """List the failures of a campaign, and mark them as known or fixed.
 
 The marks are written to known.toml next to the campaign's file, or to the working directory if that folder no longer
 exists. You can edit this file, and should commit it. A known failure does not make a campaign fail. A failure that was
@@ -92,9 +92,9 @@ def list_or_mark_campaign_failures(
         str, typer.Argument(metavar="CAMPAIGN", help="The name or folder of a campaign. Default: the latest one.")
     ] = "",
     known_: Annotated[
-        str | None, typer.Option("--known", metavar="ID,...|all", help="Mark these groups as known.")
+        str | None, typer.Option("--known", metavar="ID,...|all", help="Mark these failures as known.")
     ] = None,
-    fixed: Annotated[str | None, typer.Option(metavar="ID,...|all", help="Mark these groups as fixed.")] = None,
+    fixed: Annotated[str | None, typer.Option(metavar="ID,...|all", help="Mark these failures as fixed.")] = None,
     note: Annotated[
         str, typer.Option(help="With --known or --fixed: a note for the file, such as the URL of an issue.")
     ] = "",
@@ -304,7 +304,7 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
         for name in sorted(set(entry.any_value) - extract_option_names(entry.settings)):
             yield f"  it covers any value of {name}, which has changed between nights: to limit it, edit `settings`"
         if entry.is_unconditional:
-            yield "  it has no conditions, and `all` leaves it so: to limit it, give the group's id to --known"
+            yield "  it has no conditions, and `all` leaves it so: to limit it, give the failure's id to --known"
         elif entry.awaits_evidence:
             yield "  it stays broad, and can hide another bug: too few runs show which faults or requests it needs"
             yield '  mark it again after more nights, best with faults = ["chaos"], or add conditions to its entry'
@@ -325,7 +325,7 @@ def _update_group_status(
 
 def _print_new_symptoms(summary: CampaignSummary) -> None:
     if summary.new_symptoms:
-        print_plain("symptoms not seen before, which other failures of their runs seem to explain:")
+        print_plain("also new, but probably part of another failure in their runs:")
     for symptom in summary.new_symptoms:
         print_plain(f"  {symptom.title}")
         for line in (*symptom.reason.splitlines(), symptom.command):
@@ -334,7 +334,7 @@ def _print_new_symptoms(summary: CampaignSummary) -> None:
 
 def _print_excused_crashes(summary: CampaignSummary, folder: Path) -> None:
     if summary.excused_crashes:
-        print_plain("excused crashes, which do not fail the campaign:")
+        print_plain("expected crashes, which do not fail the campaign:")
     for group in summary.excused_crashes:
         print_plain(f"  {group.title}")
         print_plain(f"       {group.example.describe()}")
@@ -364,7 +364,7 @@ def _print_campaign_failures(
         print_plain(message)
     elif summary.runs_without_result:
         runs = f"{format_count(summary.runs_without_result, 'run')} of {summary.runs:,}"
-        print_lines_with_label("no verdict", f"{runs}, such as: {summary.first_no_result_reason}")
+        print_lines_with_label("not tested", f"{runs}, such as: {summary.first_no_result_reason}")
     culprits = Counter(each.culprit.label for each in seen if each.state.fails_night and each.culprit)
     for label, count in culprits.items():
         if count > 1:

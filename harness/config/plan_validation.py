@@ -274,6 +274,8 @@ def _validate_external_cluster(plan: Plan) -> None:
     for address in plan.at:
         if address.lower().startswith(("https://", "rediss://")):
             raise UsageError("--at takes HOST:PORT, not a URL, and the clients for S3, etcd and Redis have no TLS")
+        if address.startswith("[") or "::" in address:
+            raise UsageError(f"clients do not use IPv6: give --at an IPv4 address or a host name, not {address!r}")
         if not re.fullmatch(r"[^:\s]+:\d{1,5}", address):
             raise UsageError(f"--at must list HOST:PORT of each node, not {address!r}")
     hosts = {address.partition(":")[0] for address in plan.at}

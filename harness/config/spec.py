@@ -53,7 +53,7 @@ COMPARISON_TURNS_MS = (20, 50, 100)
 COMPARISON_BASELINE_SHARE = 0.6
 MAX_COMPARISON_BASELINE_SECONDS = 9.0
 
-ADAPTER_CHECK_SKIPPED_WARNING = "the adapter check was skipped: a mistake in the adapter can make this verdict wrong"
+ADAPTER_CHECK_SKIPPED_WARNING = "the adapter check was skipped: a mistake in the adapter can make this outcome wrong"
 FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 
 

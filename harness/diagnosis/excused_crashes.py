@@ -43,7 +43,7 @@ class ExcusedCrash(msgspec.Struct, frozen=True):
     def describe(self) -> str:
         when = f"at {self.at_ns / SECOND:.1f} s" if self.at_ns >= 0 else "before the load"
         quote = f"; it wrote: {self.message}" if self.message else ""
-        return f"{self.kind} of {self.node} {when}, excused since {self.excuse}{quote}"
+        return f"{self.kind} of {self.node} {when}, expected since {self.excuse}{quote}"
 
 
 def merge_excused_crashes(crashes: Iterable[ExcusedCrash]) -> list[ExcusedCrash]:

@@ -52,7 +52,7 @@ REVIEW_INTERVAL_NS = SECOND
 LOOK_PROBABILITY = 0.4
 MAX_LOOK_SHARE = 0.1  # of the run so far
 NOT_COMPARED = "not tested: whether each replica catches up during the run, since some could not be compared in time"
-PROBED_LAG = "not judged: a replica stayed behind until Splitbrain sent another update, which a new leader may need"
+PROBED_LAG = "a replica stayed behind until Splitbrain sent another update, which a new leader may need"
 ADVICE_LEADER = "with `is_leader`, it sends none unless the leader is new"
 KEPT_DIFFERING = "the replicas kept differing"
 

@@ -94,7 +94,7 @@ from splitbrain.workloads.varied_load import VariedLoad
 # The number of clients per node when the performance of two builds is compared. It is small because with more clients,
 # the measured latency would be mostly queueing time.
 COMPARISON_CLIENTS_PER_NODE = 2
-STOPPED_BEFORE_REPLICAS = SkippedCheck(Check.REPLICAS, "the run stopped at its first anomaly")
+STOPPED_BEFORE_REPLICAS = SkippedCheck(Check.REPLICAS, "the run stopped at its first violation")
 
 
 def create_run_loop_state(

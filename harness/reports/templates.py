@@ -19,6 +19,7 @@ import jinja2
 import msgspec
 from markupsafe import Markup
 
+from splitbrain.checker.terminal_escaping import escape_control_characters
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.outcome import Outcome
@@ -53,16 +54,11 @@ def render_html_page(
 
     The page embeds base.css, then the style sheets in `styles`, and then the `scripts`.
     """
-    return (
-        _html_environment()
-        .get_template(template)
-        .render(
-            outcome=outcome,
-            colour=OUTCOME_COLOURS[outcome],
-            css=_concatenate_assets(["base.css", *styles]),
-            script=_concatenate_assets(scripts),
-            **variables,
-        )
+    css, script = _concatenate_assets(["base.css", *styles]), _concatenate_assets(scripts)
+    page = _html_environment().get_template(template)
+    # Control characters in a user's text, such as a commit's subject, could reorder what the reader sees.
+    return escape_control_characters(
+        page.render(outcome=outcome, colour=OUTCOME_COLOURS[outcome], css=css, script=script, **variables)
     )
 
 

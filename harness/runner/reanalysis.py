@@ -70,7 +70,7 @@ def outline_verdict(run: RunFiles) -> list[str]:
         lines += _outline_finding(finding)
     symptoms = (f"symptom: {compute_finding_signature(each)}, of {each.explained_by}" for each in run.symptoms)
     lines += dict.fromkeys(symptoms)
-    lines += (f"excused: {line}" for line in describe_excused_crashes(run.excused_crashes))
+    lines += (f"expected: {line}" for line in describe_excused_crashes(run.excused_crashes))
     lines += (f"caveat: {line}" for line in run.metadata.get("caveats", ()))
     if story := tell_story(run):
         lines += (f"story: {line}" for line in story.lines)

@@ -36,7 +36,7 @@ MIN_BRIEF_OUTAGE_NS = 1.5 * SECOND  # times `time_scale`; a failover takes less
 
 def describe_excused_outage(outage: Lowered) -> str:
     if outage.rule == NOT_JUDGED:
-        return f"not judged: {outage.lines[0]}, but {outage.evidence}"
+        return f"{outage.lines[0]}, but {outage.evidence}"
     return f"{OUTAGE_PREFIX}{outage.lines[0]}; {outage.evidence}"
 
 
@@ -63,7 +63,7 @@ def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]
                 else "but the requests do not show that for the whole timeout"
             )
         yield (
-            f"not judged: although a majority was up and connected, no update succeeded for"
+            f"although a majority was up and connected, no update succeeded for"
             f" {pause.length_ns / SECOND:.1f} s while {period.describe()}, {reason}{advice}"
         )
 

@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.bisection.reproducers import ObservedRun
 from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.util.text import join_with_and
 
-NO_VERDICT = "no verdict: "
+NO_VERDICT = "not tested: "
 
 
 def make_trial(

@@ -86,9 +86,9 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
     if report.missing_clusters:
         lines.append(f"No worker could run these clusters: {join_with_and(report.missing_clusters)}.")
     if tolerated := sum(report.tolerated_runs.values()):
-        lines.append(f"Tolerated: {format_count(tolerated, 'run')} without a verdict.")
+        lines.append(f"Not tested enough: {format_count(tolerated, 'run')}, which `tolerate` allows.")
     if retries := sum(tally.retries for tally in results.tallies):
-        lines.append(f"Repeated after infrastructure failures: {format_count(retries, 'run')}.")
+        lines.append(f"Repeated after infrastructure errors: {format_count(retries, 'run')}.")
     if simulated_seconds := sum(tally.simulated_seconds for tally in results.tallies):
         hours = simulated_seconds / SECONDS_PER_HOUR
         lines.append(f"{format_count(results.run_count, 'seed')}, {hours:,.1f} simulated hours.")

@@ -157,7 +157,9 @@ def _describe_night_without_change(report: CampaignReport, failures: Sequence[Fa
     if report.has_skipped_matrix:
         return "Not tested: only regressions ran"
     unjudged = sum(count_unjudged(tally.classes) for tally in report.results.tallies)
-    return f"No verdict in {unjudged:,} of {runs}" if unjudged else f"{OUTCOME_LABELS[report.outcome]} after {runs}"
+    return (
+        f"Not tested enough: {unjudged:,} of {runs}" if unjudged else f"{OUTCOME_LABELS[report.outcome]} after {runs}"
+    )
 
 
 def _list_builds(report: CampaignReport) -> list[str]:
@@ -212,7 +214,7 @@ def _list_cautions(report: CampaignReport) -> Iterator[str]:
     tallies = (tally for index, tally in enumerate(results.tallies) if not results.is_build_broken(index))
     unjudged = sum(count_unjudged(tally.classes) for tally in tallies)
     if unjudged > sum(report.tolerated_runs.values()):
-        yield f"{format_count(unjudged, 'run')} had no verdict."
+        yield f"Not tested enough: {format_count(unjudged, 'run')}."
     if unrun := report.unrun_cells:
         yield f"{format_count(len(unrun), 'combination')} had no run."
     if missing := report.missing_repetitions:

@@ -55,6 +55,10 @@ WRAPPED_ERRORS = (
 )
 SHUTDOWN = re.compile(r"exit|shut|stop|abort|terminat|clos(e|ing)", re.IGNORECASE)
 VALUE = re.compile(r"\d\w*")
+CAUSE_FIELDS = tuple(  # of structured logs: the error, and then the message
+    re.compile(rf'\b(?:{names})"?[=:] ?"([^"\\]*[A-Za-z]{{2}}[^"\\]*)')
+    for names in ("err|error|error_str|errmsg|cause|reason|expr", "msg|message")
+)
 
 
 class ExitCause(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -129,6 +133,12 @@ def _has_lived_on(lines: Sequence[str], index: int, last_error: int) -> bool:
     """Returns whether routine work, and not a shutdown, lies between an error and the last one."""
     later = [line for line in lines[index + 2 : last_error + 1] if line[:1].strip()]
     return any(map(has_low_level, later)) and not any(map(SHUTDOWN.search, later))
+
+
+def strip_json_fields(line: str) -> str:
+    """Leaves only the message and the error of a line of JSON, which may have been cut short."""
+    texts = [text for field in reversed(CAUSE_FIELDS) for text in field.findall(line)] if line.startswith("{") else []
+    return ": ".join(dict.fromkeys(texts)) or line
 
 
 def has_low_level(line: str) -> bool:

@@ -184,7 +184,7 @@ def _describe_undecided_counts(control: Trial, ranked: Sequence[Trial]) -> str:
     """Names only the strongest trial. experiment.json has the others."""
     runs = control.runs + sum(trial.runs for trial in ranked)
     if not runs:
-        return "none of its runs had a verdict on this failure"
+        return "none of its runs was tested enough for this failure"
     best = next((trial for trial in ranked if trial.failed), None)
     if best is None:
         return f"the failure did not come back in {format_count(runs, 'run')}"

@@ -38,7 +38,7 @@ FAILURE_PHRASES = {
 }
 
 
-class Observation(NamedTuple):
+class StoryLine(NamedTuple):
     at_ns: int
     text: str
 
@@ -49,28 +49,28 @@ def format_time(at_ns: int) -> str:
 
 def list_observations(
     run: RunFiles, incident: Incident, window: Window, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
-) -> Iterator[Observation]:
+) -> Iterator[StoryLine]:
     """`told` are the steps that the story names."""
     last_good, wrong = incident.last_good, incident.first_wrong
     earlier = _observe_earlier_wrong(incident.fate, window.start_ns) if incident.fate and not incident.rival else None
     if earlier:
         yield earlier
     if window.end_ns < (earlier.at_ns if earlier else incident.end_ns):
-        yield Observation(window.end_ns, "an earlier wrong response, presumably with the same cause")
+        yield StoryLine(window.end_ns, "an earlier wrong response, presumably with the same cause")
     for event in list_own_exits(run, incident, window):
         message = f": {quote}" if (quote := quote_exit(event).rstrip(".")) else ""
-        yield Observation(event["t"], f"{event['node']} {_describe_signal(event) or 'exited by itself'}{message}")
+        yield StoryLine(event["t"], f"{event['node']} {_describe_signal(event) or 'exited by itself'}{message}")
     if incident.symptom is Symptom.NODE_FAILURE:
         yield _observe_node_failure(incident, told, all_steps)
     elif wrong is None:
         if last_good:
             is_silent = incident.witness and not incident.is_outage
             kind = "served its last request" if is_silent else "acknowledged the last update"
-            yield Observation(last_good.last_event_ns, f"{last_good.node or 'the store'} {kind}")
+            yield StoryLine(last_good.last_event_ns, f"{last_good.node or 'the store'} {kind}")
     elif incident.symptom is Symptom.WATCH:
         # A watch may lag, so it is no mistake to serve one while cut off.
-        yield Observation(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
-        yield Observation(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
+        yield StoryLine(incident.start_ns, f"watch {get_watch_name(wrong)} was opened")
+        yield StoryLine(incident.end_ns, f"the wrong response came from {wrong.node or 'an unnamed node'}")
     else:
         yield from _observe_responses(run, incident, window, told, all_steps)
 
@@ -87,7 +87,7 @@ def list_own_exits(run: RunFiles, incident: Incident, window: Window) -> list[di
 
 def _observe_responses(
     run: RunFiles, incident: Incident, window: Window, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
-) -> Iterator[Observation]:
+) -> Iterator[StoryLine]:
     wrong, rival = incident.first_wrong, incident.rival
     label = "wrong response" if incident.fate or find_wrong_response(run) else "last response involved"
     if rival:
@@ -101,7 +101,7 @@ def _observe_responses(
             text = f"the update was seen at {operation.node or 'an unnamed node'}"
         if was_overtaken(operation, all_steps):
             text += f", in a response that left {operation.node} before it went down"
-        yield Observation(operation.last_event_ns, text)
+        yield StoryLine(operation.last_event_ns, text)
     if incident.fate and (unknown := _observe_unknown_updates(incident.fate, incident.start_ns)):
         yield unknown
 
@@ -149,16 +149,16 @@ def _describe_final_state(response: LastResponse, fate: Fate) -> str:
     return f"still {state}" if response.has_update is False and fate.anomaly is Anomaly.STALE else state
 
 
-def _observe_earlier_wrong(fate: Fate, start_ns: int) -> Observation | None:
+def _observe_earlier_wrong(fate: Fate, start_ns: int) -> StoryLine | None:
     """A deposed leader may go on showing a value long after another node has responded without it."""
     event = fate.earlier_wrong
     if event is None or event.return_time is None or event.return_time < start_ns:
         return None
     text = f"{event.node or 'an unnamed node'} gave an earlier wrong response for this key"
-    return Observation(event.return_time, text)
+    return StoryLine(event.return_time, text)
 
 
-def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:
+def _observe_unknown_updates(fate: Fate, start_ns: int) -> StoryLine | None:
     """Names those that may have replaced the value. An element that is added replaces nothing."""
     updates = [event for event in fate.unknown_updates if (event.return_time or event.invoke_time or 0) >= start_ns]
     updates = [event for event in updates if not event.text.startswith(("append ", "add "))]
@@ -168,7 +168,7 @@ def _observe_unknown_updates(fate: Fate, start_ns: int) -> Observation | None:
     names = [first.text, *(f"{event.text} (at {format_time(event.invoke_time or start_ns)})" for event in later)]
     if len(updates) > MAX_NAMED_UPDATES:
         names.append("more after that")
-    return Observation(first.invoke_time or start_ns, f"sent, with unknown outcome: {join_with_and(names)}")
+    return StoryLine(first.invoke_time or start_ns, f"sent, with unknown outcome: {join_with_and(names)}")
 
 
 def _describe_signal(exit_event: dict[str, Any]) -> str | None:
@@ -180,7 +180,7 @@ def _describe_signal(exit_event: dict[str, Any]) -> str | None:
     return text if crash.message else f"{text}, and logged no reason"
 
 
-def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]) -> Observation:
+def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]) -> StoryLine:
     phrase = FAILURE_PHRASES.get(incident.finding.check, "failed") if incident.finding else "failed"
     if phrase == FAILURE_PHRASES[Check.EXIT] and incident.exit_event:
         phrase = _describe_signal(incident.exit_event) or phrase
@@ -195,7 +195,7 @@ def _observe_node_failure(incident: Incident, told: Sequence[FaultStep], all_ste
         text += f", after {format_count(len(starts), 'start')} since {format_time(since_ns)}"
     if incident.error and incident.finding and incident.finding.check != Check.LOG:
         text += f": {incident.error.rstrip('.')}"
-    return Observation(incident.end_ns, text)
+    return StoryLine(incident.end_ns, text)
 
 
 def _describe_response(run: RunFiles, operation: RecordedOperation, incident: Incident) -> str:

@@ -30,7 +30,7 @@ from splitbrain.harness.reports.causes.incident import (
 from splitbrain.harness.reports.causes.log_excerpts import LogLine, LogQuery, pick_quotes, select_log_lines
 from splitbrain.harness.reports.causes.observations import (
     FAILURE_PHRASES,
-    Observation,
+    StoryLine,
     format_time,
     list_observations,
     summarize_end_state,
@@ -92,7 +92,7 @@ def tell_story(run: RunFiles) -> Story | None:
     series = [*told, *further] if told and incident.symptom is Symptom.NODE_FAILURE else []
     has_gap = any(step.fault_id == told[0].fault_id and step.start_ns < told[0].start_ns for step in series)
     listed = [*(told if has_gap else told[1:]), *further]
-    observations += [Observation(step.start_ns, _describe_step(incident, step)) for step in listed]
+    observations += [StoryLine(step.start_ns, _describe_step(incident, step)) for step in listed]
     observations += _observe_holds(rank_holds(incident, suspects, all_steps), told)
     observations.sort(key=lambda observation: observation.at_ns)
     events = [
@@ -111,15 +111,15 @@ def tell_story(run: RunFiles) -> Story | None:
     return Story(incident, nodes, window, opening, events, steps, told, start_ns, incident.end_ns, log_lines, quotes)
 
 
-def _observe_holds(holds: Sequence[SuspectHold], told: Sequence[FaultStep]) -> Iterator[Observation]:
+def _observe_holds(holds: Sequence[SuspectHold], told: Sequence[FaultStep]) -> Iterator[StoryLine]:
     if traps := [each for each in holds if each.is_trap and each.distance_ns == 0]:
         nodes = join_with_and(sorted({each.step.nodes[0] for each in traps}))
         where = describe_places([each.hold.place for each in traps])
-        yield Observation(min(each.hold.start_ns for each in traps), f"threads of {nodes} stopped briefly {where}")
+        yield StoryLine(min(each.hold.start_ns for each in traps), f"threads of {nodes} stopped briefly {where}")
     for each in [each for each in holds if not each.is_trap][:MAX_TOLD_HOLDS]:
         is_told = each.step in told and len(each.step.holds) == 1
         if each.is_close and not is_told:
-            yield Observation(each.hold.start_ns, each.describe())
+            yield StoryLine(each.hold.start_ns, each.describe())
 
 
 def _build_log_query(

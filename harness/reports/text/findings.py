@@ -50,7 +50,7 @@ REASON_TEMPLATES: dict[str, str] = {
     Check.STOPPED: "stopped before the end, at the first violation",
     Check.ENDED: "the run ended early",
     Check.CONTROL: EXPECTED_VIOLATION_NOTE,
-    Check.GUARANTEE_HELD: "{promise}; {evidence}, and every coverage requirement was met",
+    Check.GUARANTEE_HELD: "{promise}; {evidence}, and the store was tested enough",
 }
 NODE_ROLE_PHRASES = {
     "follower": "at a follower",

@@ -16,7 +16,7 @@ OUTCOME_LABELS: dict[str, str] = {
     Outcome.PASS: "Pass",
     Outcome.VIOLATION: "Violation",
     Outcome.INCONCLUSIVE: "Inconclusive",
-    Outcome.INFRASTRUCTURE: "Infrastructure failure",
+    Outcome.INFRASTRUCTURE: "Infrastructure error",
 }
 MAX_HEADLINE_LENGTH = 160
 MIN_SPLIT_HEADLINE_LENGTH = MAX_HEADLINE_LENGTH // 3

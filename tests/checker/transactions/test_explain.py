@@ -94,11 +94,16 @@ def test_every_step_of_a_cycle_is_a_real_dependency(level: str) -> None:
     assert cycle_count > scaled_count(20)
 
 
+def test_models_that_a_history_may_still_satisfy_are_not_refuted_when_asked_for() -> None:
+    history = concurrent_history("ax1", "rx1 ay1", "ry1 rx")
+    offered = check(history, make_model("list-append")).explanation.splitlines()[0].partition("may still be ")[2]
+    for model in offered.removesuffix(".").split(", "):
+        assert check(history, make_model("list-append", consistency=model)).verdict == "valid"
+
+
 def test_cycle_is_explained_in_elles_format() -> None:
     verdict = check(concurrent_history("ax1 ay1", "rx1 ry"), make_model("list-append"))
-    remaining_models = (
-        "strong-read-committed, prefix, update-atomic, monotonic-snapshot-read, monotonic-view, cursor-stability"
-    )
+    remaining_models = "strong-read-committed, cursor-stability"
     assert verdict.explanation.splitlines() == [
         f"Not strict-serializable: G-single (1); it may still be {remaining_models}.",
         "G-single:",

@@ -218,6 +218,15 @@ def test_cluster_that_never_came_up_has_a_signature(run, output, code, outcome, 
     assert compute_finding_signature(finding).startswith(signature)
 
 
+def test_nodes_that_never_came_up_get_no_advice_to_expect_their_crash(run):
+    run.log.ending.completed, run.log.nodes.startup_failure = False, "n1 did not come up"
+    for node in ("n1", "n2"):
+        run.exit_node(node, 0, "Error: Could not find or load main class\n", crashed=False, code=1, starts_again=False)
+    evidence = "\n".join(finding.evidence for finding in run.analyze_findings())
+    assert "check the adapter's `command`" in evidence
+    assert "expected_crashes" not in evidence
+
+
 @pytest.mark.parametrize("code, is_blamed", [(1, True), (-11, False)])
 def test_stall_explains_a_failed_start_but_no_memory_error(run, code, is_blamed):
     run.log.nodes.startup_failure, run.log.machine.shortages = "n1 did not come up", [(0, Shortage.STALL)]

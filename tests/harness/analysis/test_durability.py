@@ -181,7 +181,7 @@ def test_pass_without_a_promise_of_durability_says_what_the_cuts_met() -> None:
     assert not list_caveats(log, {})
     log.faults.disks.power_cuts.append(("n1", PowerCutLosses(0, 0, 7, 0, [], has_recent_syncs=True)))
     unexcused, untested = list_caveats(log, {})
-    assert unexcused.startswith("no loss was excused")
+    assert unexcused.startswith("despite survives_power_cuts")
     assert untested.startswith("not tested: the loss of unsynced data")
     log.faults.disks.power_cuts.append(("n1", PowerCutLosses(1, 1, 7, 0, ["log"], has_recent_syncs=True)))
     assert list_caveats(log, {}) == [unexcused]

@@ -14,12 +14,12 @@ from tests.support.sampling import REPETITION
 from tests.support.source_tree import ROOT
 
 TARGET, BYSTANDER = "n1", "n2"
-OUTCOMES = {"excused": "pass", "unexplained": "inconclusive", "inconclusive": "inconclusive", "violation": "violation"}
+OUTCOMES = {"expected": "pass", "unexplained": "inconclusive", "inconclusive": "inconclusive", "violation": "violation"}
 REDIS_REPORT = "used_memory:1\n" * 200 + "Suspect RAM error? Use redis-server --test-memory to verify it.\n"
 
 
 def list_cells():
-    section = (ROOT / "docs/oracles.md").read_text().split("## Excused crashes")[1].split("\n## ")[0]
+    section = (ROOT / "docs/oracles.md").read_text().split("## Expected crashes")[1].split("\n## ")[0]
     header, *rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.count(" | ") == 5]
     assert header[1:] == list(dying_store.DEATHS)
     return [
@@ -53,7 +53,7 @@ def test_table(run, fault, death, node, expected):
         for seconds in (10, 20, 30):
             run.exit_node(node, seconds, f"{message}\n", crashed=False, code=code)
     findings = run.analyze_findings()
-    if expected == "excused":
+    if expected == "expected":
         (crash,) = run.analysis.excused_crashes
         message = "" if death == "memory error" else message  # Its last line is routine.
         assert (findings, crash.node, crash.kind, crash.message, crash.count) == ([], node, death, message, 1)
@@ -87,7 +87,7 @@ def test_table_on_real_nodes(tmp_path, splitbrain, fault, death, node, expected)
     if "faults do not work here" in result["reasons"][0]:
         pytest.skip(f"{fault} faults do not work on this machine")
     assert result["outcome"] == OUTCOMES[expected], output.stdout
-    if expected == "excused":
+    if expected == "expected":
         assert [(crash["node"], crash["kind"]) for crash in result["excused_crashes"]] == [(node, death)]
         assert f"1 crash: {death} of {node}" in output.stdout
         assert f"1 crash: {death} of {node}" in (folder / "report.html").read_text()

@@ -95,7 +95,7 @@ def test_pass_without_faults_says_that_there_were_none() -> None:
     log.schedule, log.faults.types, log.faults.steps = (), (), []
     assert decide_outcome(log) == (
         "pass",
-        "linearizable; the run had no faults, and every coverage requirement was met",
+        "linearizable; the run had no faults, and the store was tested enough",
     )
 
 
@@ -347,7 +347,7 @@ def test_unreached_fault_is_ignored_if_another_of_its_type_started() -> None:
     kills = [fault.id for fault in make_passing_log().schedule if fault.family == "kill"]
     assert len(kills) > 2
     log = mark_not_reached(make_passing_log(), *kills[1:])
-    message = "linearizable; every fault that started took effect and recovered, and every coverage requirement was met"
+    message = "linearizable; every fault that started took effect and recovered, and the store was tested enough"
     assert decide_outcome(log) == ("pass", message)
     (criterion,) = [criterion for criterion in evaluate_pass_criteria(log) if "that started" in criterion.name]
     assert (criterion.name, criterion.met) == ("kill faults that started", True)
@@ -415,7 +415,7 @@ def test_without_baseline_one_fault_must_take_effect_and_all_must_heal() -> None
     log = make_log_without_baseline()
     first = log.schedule[0].id
     log.faults.steps = [step for step in log.faults.steps if step.phase != "bitten" or step.fault == first]
-    message = "linearizable; every fault recovered, and every coverage requirement was met"
+    message = "linearizable; every fault recovered, and the store was tested enough"
     assert decide_outcome(log) == ("pass", message)
     log.faults.steps = [step for step in log.faults.steps if step.phase != "bitten"]
     message = "not tested enough: faults that took effect: required at least 1, observed 0; use another --seed"

@@ -118,7 +118,7 @@ def test_infrastructure_errors_are_retried_up_to_the_limit_and_counted(
     runner = FakeRunner(fail_seed_2_twice)
     report = run_fake_campaign(tmp_path, runner, replace(SMALL_CAMPAIGN, retries=retries))
     assert (report.outcome, len(runner.runs)) == (outcome, 4 + 2 * retries)
-    assert f"Repeated after infrastructure failures: {2 * retries} runs." in (report.folder / "summary.md").read_text()
+    assert f"Repeated after infrastructure errors: {2 * retries} runs." in (report.folder / "summary.md").read_text()
 
 
 @pytest.mark.thorough

@@ -109,6 +109,13 @@ def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_stack(tmp_path)
     assert run_night(tmp_path, list_crashes("silent")[0]) == ["new"]
 
 
+def test_last_words_in_json_are_reduced_to_their_message_and_error():
+    line = (
+        '{"t":{"$date":"2027-01-05T02:00:00"},"s":"F","ctx":"conn7","msg":"Giving up","attr":{"error":"torn record"}}'
+    )
+    assert judge_crash(f"{line}\n", 1).last_words == ("Giving up: torn record",)
+
+
 def test_unknown_layout_is_not_called_identified_and_shows_its_last_words(tmp_path, capsys):
     one, other = (judge_crash(f"{reason} at 17\nFATAL giving up\n", 1) for reason in ("torn record", "stale term"))
     run_night(tmp_path, one)
@@ -207,7 +214,7 @@ def test_night_and_triage_say_if_a_mark_covers_different_stacks(tmp_path, capsys
         ("crashing: exit/the disk is ful", "has matched no crash"),
         ("crashing: exit/the disk is full ", "remove the space"),
         ("crashing:exit/the disk is full", "a space must follow"),
-        ("3fa9c1", "the id of a group"),
+        ("3fa9c1", "the id of a failure"),
         ("crashing: a node exited unexpectedly: the disk is full", "not the title"),
         ("crashing: exit/the disk is full", None),
         ("crashing: exit/the term went back", None),

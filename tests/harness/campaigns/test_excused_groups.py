@@ -19,4 +19,4 @@ def test_excused_crashes_are_listed_apart_by_their_message(tmp_path, splitbrain)
     assert [group["runs"] for group in listed["excused_crashes"]] == [3, 3]
     assert CRASH.message in splitbrain("triage", cwd=tmp_path).stdout
     assert "a &lt;b&gt;" in (report.folder / "index.html").read_text()
-    assert "Excused crashes" in (report.folder / "summary.md").read_text()
+    assert "Expected crashes" in (report.folder / "summary.md").read_text()

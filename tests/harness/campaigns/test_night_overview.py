@@ -104,7 +104,10 @@ def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
 
 @pytest.mark.parametrize(
     "failures, title, next_step",
-    [([], "Nothing failed in 6 runs", "Nothing to fix"), ([INFRASTRUCTURE_PROBLEM], "No verdict in 1 of 6", "no free")],
+    [
+        ([], "Nothing failed in 6 runs", "Nothing to fix"),
+        ([INFRASTRUCTURE_PROBLEM], "Not tested enough: 1 of 6", "no free"),
+    ],
 )
 def test_night_without_a_failure_says_whether_it_passed(tmp_path, failures, title, next_step):
     screen = read_first_screen(play_night(tmp_path, COMMIT_A, failures))

@@ -229,7 +229,7 @@ def test_triage_and_the_page_name_runs_without_a_verdict_beside_known_failures(t
     report = run_night(tmp_path, [STALE, BROKEN, BROKEN], 4)
     mark(tmp_path)
     assert "no free port" in capsys.readouterr().out
-    assert "2 runs had no verdict" in (report.folder / "index.html").read_text()
+    assert "Not tested enough: 2 runs" in (report.folder / "index.html").read_text()
 
 
 def test_spread_to_another_fault_fails_a_night_although_the_mark_is_broad(tmp_path):

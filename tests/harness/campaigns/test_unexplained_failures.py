@@ -84,7 +84,7 @@ def test_it_is_shown_as_unexplained_until_it_is_marked(tmp_path, capsys, matrix,
     for text in (*texts, capsys.readouterr().out):
         assert "unexplained" in text
         assert f"triage --known {report.groups[0].id}" in text
-        assert "no verdict" not in text
+        assert "not tested " not in text
     assert list_junit_results(report) == ["error"]
     assert [entry.unexplained for entry in triage(tmp_path, known_="all")] == [True]
     report = run_night(tmp_path, finding, matrix=matrix, tolerate=0)

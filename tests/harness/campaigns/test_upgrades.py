@@ -105,6 +105,8 @@ def test_night_passes_a_new_format_until_it_loses_the_old_data(splitbrain, proje
     assert status == 1
     assert f"adapter current (from git:v1) at {bad[:12]}" in summary
     assert "adapter current (from git:v1)" in splitbrain("triage", cwd=project).stdout
+    (page,) = project.glob("results/nightly+failures/*.html")
+    assert "adapter current (from git:v1)" in page.read_text()
     if bisect:
         (bisection,) = json.loads((project / "results/nightly/bisections.json").read_text())
         assert [each["commit"] for each in bisection["suspects"]] == [guilty]

@@ -35,6 +35,8 @@ def test_start_times_out_if_a_standby_does_not_listen_on_the_adapters_port(tmp_p
 
     monkeypatch.setattr(real_cluster.RealCluster, "await_all_serving", await_all_serving_after_first_node)
     monkeypatch.setattr(node_startup, "NODE_START_TIMEOUT_SECONDS", 0.5)
-    message = r"n2 accepted no connection at `port` \(7000\) in 0.5 s \(standby nodes must listen there, too\)"
+    message = (
+        r"n2 accepted no connection at `port` \(7000\) in 0.5 s \(standby nodes must listen there too, .* host name"
+    )
     with pytest.raises(node_startup.NodeNotServingError, match=message):
         open_and_close_cluster(tmp_path, "NamesClientPort")

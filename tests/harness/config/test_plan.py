@@ -77,6 +77,12 @@ def test_external_cluster_is_stored_as_elsewhere_and_printed_as_external(cluster
     assert "--cluster external " in format_run_command(plan)
 
 
+@pytest.mark.parametrize("address, advice", [("[::1]:8000", "IPv6"), ("::1", "IPv6"), ("db1", "HOST:PORT")])
+def test_wrong_external_address_gets_its_own_advice(address: str, advice: str) -> None:
+    with pytest.raises(UsageError, match=advice):
+        validate_plan(Plan(cluster="external", system="etcd", at=(address,)))
+
+
 def test_user_defined_workload_may_be_named_watch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(WORKLOADS, "watch", msgspec.structs.replace(APPEND, name="watch"))
     assert validate_plan(Plan(workloads=("watch",), explicit_fields=("workloads",))).workloads == ("watch",)

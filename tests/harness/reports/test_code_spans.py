@@ -1,5 +1,7 @@
 """Tests how reports show the names that messages put in backticks."""
 
+import json
+
 import pytest
 
 from splitbrain.harness.reports.animation.page import write_run_animation_page
@@ -17,6 +19,16 @@ def render_fact(line: str, css_class: str) -> str:
 def test_story_shows_names_as_escaped_code() -> None:
     html = render_fact("<n1> was held in `kv.(*Store).Apply` and `<b>`, and returned a`b`", "events")
     assert "&lt;n1&gt; was held in <code>kv.(*Store).Apply</code> and <code>&lt;b&gt;</code>, and returned a`b`" in html
+
+
+def test_control_characters_in_a_page_are_shown_as_escapes(tmp_path) -> None:
+    folder = write_broken_invariant_run(tmp_path)
+    metadata = json.loads((folder / "run.json").read_text())
+    (folder / "run.json").write_text(json.dumps({**metadata, "build": {"name": "a\x1b[2Jb\u202ec"}}))
+    write_report(folder)
+    page = (folder / "report.html").read_text()
+    assert r"a\x1b[2Jb\u202ec" in page
+    assert not {"\x1b", "\u202e"} & set(page)
 
 
 def test_log_lines_keep_their_backticks() -> None:

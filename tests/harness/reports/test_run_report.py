@@ -121,7 +121,7 @@ def test_unmet_pass_criteria_are_collapsed_after_a_violation(tmp_path: Path) -> 
     [
         ("pass", "Pass", "Why this run passed"),
         ("inconclusive", "Inconclusive", "What was missing"),
-        ("infrastructure", "Infrastructure failure", "What failed"),
+        ("infrastructure", "Infrastructure error", "What failed"),
     ],
 )
 def test_each_outcome_has_its_own_banner_and_heading(tmp_path: Path, outcome: str, label: str, heading: str) -> None:

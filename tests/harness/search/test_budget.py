@@ -264,8 +264,8 @@ def test_summary_says_where_the_report_has_a_further_failure(tmp_path, capsys):
     result.findings = [Finding(result.outcome, "history", rules.LOST), Finding(result.outcome, "exit", part="bad page")]
     print_results_of_runs([result])
     _, first, further = capsys.readouterr().out.split("run 1: ")
-    assert "Other findings" not in first
-    assert "Other findings" in further
+    assert "Other failures" not in first
+    assert "Other failures" in further
 
 
 def test_ctrl_c_in_an_experiment_ends_the_search_with_its_violation(experiments, monkeypatch):

@@ -330,7 +330,7 @@ def _make_run_json(
             "not earned: elections after kills of the leader: required at least 1, observed no leader was killed"
         ],
         "infrastructure": ["n2 died without having been killed (exit 3); its last lines: out of paper"],
-        "pass": ["linearizable; every fault took effect and recovered, and every coverage requirement was met"],
+        "pass": ["linearizable; every fault took effect and recovered, and the store was tested enough"],
     }[outcome]
     met = outcome != "inconclusive"
     build = "bug:read-without-quorum" if outcome == "violation" else "current"

@@ -292,4 +292,4 @@ def test_step_tells_another_failure_from_a_run_without_a_verdict() -> None:
     other = f"a run had another failure and does not count: {ENDED_EARLY.headline} (replay)"
     assert record(make_search(), 5, ENDED_EARLY) == other
     assert record(make_search(), 5, unstarted, ENDED_EARLY) == other
-    assert record(make_search(), 5, unstarted) == f"no verdict: {unstarted.headline} (replay)"
+    assert record(make_search(), 5, unstarted) == f"not tested: {unstarted.headline} (replay)"
