@@ -36,7 +36,7 @@ ALL_COMMANDS = {command.text: command for page in PAGES for command in list_comm
     "line, matches",
     [
         ("read 5 at 0.35 s, a stale read: ...", True),
-        ("pass ... met", True),
+        ("pass ... enough", True),
         ("Only 72 was possible", True),
         ("read 5 in 0.35 s", False),
         ("pass  not met", False),

@@ -294,7 +294,7 @@ def _explain_violations(
     """
     counts = analysis.anomaly_counts()
     summary = f"Not {consistency_model}: {_format_counts({kind: counts[kind] for kind in violations})}"
-    remaining_models = consistency_models.list_models_to_try(counts)
+    remaining_models = consistency_models.list_violated_and_possible_models(counts)["may_hold"]
     if remaining_models:
         summary += f"; it may still be {', '.join(remaining_models)}"
     lines = [f"{summary}."]

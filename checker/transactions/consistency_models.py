@@ -213,16 +213,11 @@ def list_violated_and_possible_models(anomalies: Iterable[str]) -> Mapping[str, 
 
     - "all_not" lists all violated models.
     - "not" lists only the weakest violated models.
-    - "may_hold" lists the strongest models that these anomalies do not violate.
+    - "may_hold" lists the strongest models that these anomalies do not violate. It leaves out those that cannot be
+      checked directly, since their own anomalies have not been searched for.
     """
     ruled_out, weakest_ruled_out, strongest_remaining = _classify_models(frozenset(anomalies))
     return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}
-
-
-def list_models_to_try(anomalies: Iterable[str]) -> list[str]:
-    """Returns the strongest models that allow these anomalies, except those whose own have not been searched for."""
-    excluded = {*_classify_models(frozenset(anomalies))[0], *_CONFIRMED_THROUGH}
-    return _select_strongest([model for model in WEAKER_MODELS if model not in excluded])
 
 
 def _select_strongest(models: list[str]) -> list[str]:
@@ -240,7 +235,8 @@ def _classify_models(anomalies: frozenset[str]) -> tuple[tuple[str, ...], tuple[
         model for model in WEAKER_MODELS if any(model_forbids_anomaly(model, anomaly) for anomaly in anomalies)
     )
     weakest_ruled_out = tuple(model for model in ruled_out if set(WEAKER_MODELS[model]).isdisjoint(ruled_out))
-    strongest_remaining = tuple(_select_strongest([model for model in WEAKER_MODELS if model not in ruled_out]))
+    remaining = [model for model in WEAKER_MODELS if model not in ruled_out and model not in _CONFIRMED_THROUGH]
+    strongest_remaining = tuple(_select_strongest(remaining))
     return ruled_out, weakest_ruled_out, strongest_remaining
 
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
+
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary
 from splitbrain.harness.campaigns.history.commits import CommitRange, find_commits_between
 from splitbrain.harness.campaigns.history.records import BrokenBuild, name_combinations
 from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.util.errors import CANNOT_BE_BUILT
 
 
 def list_broken_builds(
@@ -23,7 +28,12 @@ def list_broken_builds(
     all_ranges = [*(each for night in reversed(nights) for each in night.commit_ranges), *ranges]
     for error in dict.fromkeys(results.tallies[index].start_error for index in indexes):
         own = [index for index in indexes if results.tallies[index].start_error == error]
-        combination, build = names[own[0]], builds[own[0]]
+        combination, build, plan = names[own[0]], builds[own[0]], results.cells[own[0]].plan
+        combinations = [names[index] for index in own]
+        if _is_about_fixed_build(error, plan, build):
+            fixed = plan if plan.tests_other_build else replace(plan, build=plan.other_build)
+            yield BrokenBuild(fixed.target_name, BuildIdentity(), combinations, error, BuildIdentity(), None)
+            continue
         worked = (
             runs.identity
             for night in nights
@@ -33,5 +43,14 @@ def list_broken_builds(
         )
         last_good = next(worked, BuildIdentity())
         commits = find_commits_between(all_ranges, last_good, build)
-        name = results.cells[own[0]].plan.builds_name
-        yield BrokenBuild(name, build, [names[index] for index in own], error, last_good, commits)
+        yield BrokenBuild(plan.builds_name, build, combinations, error, last_good, commits)
+
+
+def _is_about_fixed_build(error: str, plan: Plan, tested: BuildIdentity) -> bool:
+    """An upgrade has a second build, for which no new commit is to blame. The nodes first start with `plan.build`."""
+    if not plan.other_build:
+        return False
+    if CANNOT_BE_BUILT not in error:
+        return plan.tests_other_build
+    revision = re.search(rf"revision (\w+) {CANNOT_BE_BUILT}", error)
+    return revision is not None and not tested.commit.startswith(revision[1])

@@ -279,4 +279,5 @@ def _drop_setting(entry: KnownFailure, name: str) -> KnownFailure:
 
 
 def _list_planted_builds(group: GroupSummary) -> tuple[str, ...]:
-    return tuple(group.builds) if all(build.startswith("bug:") for build in group.builds) else ()
+    builds = dict.fromkeys(sighting.target.name for sighting in group.sightings) or group.builds
+    return tuple(builds) if all(build.startswith("bug:") for build in builds) else ()

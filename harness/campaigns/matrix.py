@@ -26,13 +26,14 @@ from splitbrain.harness.config.rerun_command import format_non_default_settings_
 from splitbrain.harness.config.spec import (
     CHAOS,
     FIELDS_DRAWN_BY_CHAOS,
+    NEWEST_BUILDS,
     copy_spec_with_workloads,
     parse_seed_range,
     record_settings_given_by_user,
 )
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import rebase_file_paths
-from splitbrain.harness.faults.admin.version import VERSION
+from splitbrain.harness.faults.admin.version import UPGRADE_KIND, VERSION
 from splitbrain.harness.faults.catalog import expand_short_fault_name, parse_fault_type_from_name
 from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -228,6 +229,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             block=matrix.block,
             build=build,
             other_build=matrix.other_build,
+            tests_other_build=bool(matrix.other_build) and build not in NEWEST_BUILDS,
             options=hide_secrets_in_options(filter(None, SETTINGS_SEPARATOR.split(options))),
             skip_adapter_check=matrix.skip_adapter_check,
             skip_requests=matrix.skip_requests,
@@ -242,18 +244,23 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
 def _validate_upgrades(matrix: Matrix, all_faults: Iterable[str]) -> None:
     if matrix.against:
         raise UsageError("`other_build` and `against` each need a [[matrix]] of their own")
-    if matrix.other_build in matrix.builds:
+    if any(build == matrix.other_build or {build, matrix.other_build} <= {*NEWEST_BUILDS} for build in matrix.builds):
         raise UsageError(
             f"`other_build` is {matrix.other_build}, which the nodes also begin with: name the earlier build,"
             ' as in builds = ["git:v1.4"]'
         )
     for faults in all_faults:
-        names = map(expand_short_fault_name, _split_comma_list(faults))
-        if VERSION.name not in map(parse_fault_type_from_name, names):
+        if not _can_upgrade([expand_short_fault_name(name) for name in _split_comma_list(faults)]):
             raise UsageError(
-                f'with `other_build`, each entry of `faults` must change the build: write "{VERSION.name},{faults}",'
-                " or move it to another [[matrix]]"
+                f"with `other_build`, each entry of `faults` must upgrade the nodes, which {faults!r} does not:"
+                f" add {UPGRADE_KIND}, or move it to another [[matrix]]"
             )
+
+
+def _can_upgrade(faults: Sequence[str]) -> bool:
+    if CHAOS in faults:
+        return {f"-{VERSION.name}", f"-{UPGRADE_KIND}"}.isdisjoint(faults)
+    return any(parse_fault_type_from_name(name) == VERSION.name and "downgrade" not in name for name in faults)
 
 
 def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:

@@ -41,6 +41,7 @@ FIELDS_OMITTED_FROM_DESCRIPTION = frozenset(
     {
         *("system", "build", "options", "cluster", "workloads", "faults", "seed", "out", "name"),
         *("workload_files", "scheduled_faults", "explicit_fields", "side", "turn_ms", "promises", "varied_options"),
+        "tests_other_build",
     }
 )
 

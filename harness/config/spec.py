@@ -124,6 +124,8 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The user's `--vary-load`. If it is empty, the search chooses.
     vary_load: tuple[str, ...] = ()
     schedule_version: int = SCHEDULE_VERSION
+    # Whether `other_build` is the one under development, which nights follow, and bisections and replays replace.
+    tests_other_build: bool = False
 
     @property
     def target_name(self) -> str:
@@ -137,13 +139,6 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.build != DEFAULT_BUILD:
             parts.append(self.build)
         return " ".join([*parts, *self.options])
-
-    @property
-    def tests_other_build(self) -> bool:
-        """Returns whether this is an upgrade from a fixed build to the one under development, which nights follow."""
-        if self.build.startswith("image:") and self.other_build.startswith("image:"):
-            return True
-        return self.other_build in NEWEST_BUILDS and self.build not in NEWEST_BUILDS
 
     @property
     def tested_build(self) -> str:

@@ -64,12 +64,14 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     """
     run = read_run(failed_run)
     build_option = ""
-    if scenario.plan.build.startswith("git:") and not scenario.plan.tests_other_build:
+    if scenario.plan.tested_build.startswith("git:"):
         # The generated regression test must run against the current checkout. If the test were pinned to the failing
         # revision, it would keep failing after the bug is fixed.
-        revision = (run.metadata.get("build") or {}).get("revision")
-        build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.build}"
-        scenario = replace_scenario_fields(scenario, build=DEFAULT_BUILD)
+        revision = (run.metadata.get("other_build" if scenario.plan.tests_other_build else "build") or {}).get(
+            "revision"
+        )
+        build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.tested_build}"
+        scenario = replace_scenario_fields(scenario, plan=scenario.plan.replace_tested_build(DEFAULT_BUILD))
     plan = scenario.plan
     violation = find_primary_violation(run.findings)
     assert violation is not None
@@ -82,7 +84,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     page = REPLAY_COMMAND_PATTERN.sub(lambda _: html.escape(_format_replay_command(scenario) + build_option), page)
     (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
     title = _collapse_to_one_line(
-        f"{plan.target_name}: {describe_failure_signature(compute_finding_signature(violation))}"
+        f"{plan.builds_name}: {describe_failure_signature(compute_finding_signature(violation))}"
     )
     _write_pytest_file(folder, title, scenario)
 

@@ -162,7 +162,7 @@ def replay_in_simulator(
         same_failure = has_repeat(Failure(original.signature), result.findings)
     elif original.failure:
         same_failure = result.failure == original.failure
-    if source.trace_hash and scenario.plan.build == original.plan.build:
+    if source.trace_hash and scenario.plan.tested_build == original.plan.tested_build:
         same_trace = result.trace_hash == source.trace_hash
     return SimulatedReplay(
         Outcome(result.outcome), original.failure, same_failure, same_trace, differences, result, original.signature
@@ -250,10 +250,10 @@ def prepare_real_replay(
 
 def _configure_replay(scenario: Scenario, cluster: str, results_folder: Path, build: str) -> Scenario:
     """Returns a copy of the scenario that uses the given cluster and build, and saves its runs in `replays/`."""
+    plan = scenario.plan.replace_tested_build(build or scenario.plan.tested_build)
     return replace_scenario_fields(
-        unroll_rounds(scenario),
+        unroll_rounds(msgspec.structs.replace(scenario, plan=plan)),
         cluster=cluster,
-        build=build or scenario.plan.build,
         out=str(results_folder),
         name=REPLAYS_FOLDER,
         stop_at_violation=False,

@@ -25,6 +25,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.faults.admin.version import UPGRADE_KIND, VERSION
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_named_kind, parse_fault_type_from_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
@@ -130,7 +131,8 @@ def plan_chaos_schedule(
         kinds[plan.seed % len(kinds)] for kinds in expand_targeted_and_custom_fault_names(plan, unavailable_types)
     ]
     custom_kinds = [kind for name in plan.custom_faults for kind in kinds_by_type.get(name, ())]
-    required_kinds = [*added_kinds, *list_enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
+    upgrades = [kind for kind in kinds_by_type.get(VERSION.name, ()) if kind == UPGRADE_KIND]
+    required_kinds = [*upgrades, *added_kinds, *list_enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
     kept_kinds = [kind for kind in plan.kept_faults if kind in kinds_by_type.get(parse_fault_type_from_name(kind), ())]
     power_cuts = _list_due_power_cuts(search_history, kinds_by_type.get(POWER.name, ()))
     faults = planner.plan_all_episodes(list(dict.fromkeys((*required_kinds, *kept_kinds, *power_cuts))))

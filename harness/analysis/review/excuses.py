@@ -56,7 +56,6 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNC
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind
 from splitbrain.harness.faults.compound.catalog import COMPOUND, makes_leader_sick
 from splitbrain.harness.faults.crashes.point import FAILPOINT
-from splitbrain.harness.nodes.crashes.last_words import CAUSE_FIELDS
 from splitbrain.harness.nodes.crashes.log_scanner import PLAIN_ASSERTION
 from splitbrain.harness.nodes.crashes.record import CrashKind
 from splitbrain.harness.nodes.error_lines import CONNECTION_ERROR, NETWORK_ERROR
@@ -109,6 +108,10 @@ SOURCE_CODE = re.compile(
 )
 
 # The fields of a structured log line that give a cause, and else those with its message
+CAUSE_FIELDS = tuple(
+    re.compile(rf'\b(?:{names})"?[=:] ?"([^"\\]*[A-Za-z]{{2}}[^"\\]*)')
+    for names in ("err|error|error_str|errmsg|cause|reason|expr", "msg|message")
+)
 LOGGER_PREFIX = re.compile(r"^.*?\b(?:FATAL|PANIC|CRITICAL|SEVERE|ERROR)\b(?:\W+(?:FATAL|ERROR)\b)?\W*(?=\w)")
 
 DECLARED, FAILS_FAST, NO_PEERS, LEFTOVERS = "declared", "fails-fast", "no-peers", "leftovers"
@@ -147,7 +150,7 @@ def judge_crash(log: RunLog, crash: CrashFacts) -> Judgment:
 
 def advise_on_unexplained_crash(judgment: Judgment, pattern: str) -> list[str]:
     if judgment == NOT_UP:
-        return ["check the adapter's `command`, and that the store is installed"]
+        return ["check how the adapter starts the store, and that all of it is installed"]
     return [
         f"a correct store may crash like this, since {judgment.reason}; but its message does not name that cause",
         f"if the store does so by design, add {pattern!r} to `expected_crashes` in the adapter",

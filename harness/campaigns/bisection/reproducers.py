@@ -164,7 +164,9 @@ class SimulatedReplays(Reproducer):
 
     def _run(self, plan: Plan, first_number: int) -> list[RunResult]:
         source, out = self._source, self._out
-        return replay_with_varied_timing(source, first_number, self.batch_size, out, plan.build, SilentProgress()).runs
+        return replay_with_varied_timing(
+            source, first_number, self.batch_size, out, plan.tested_build, SilentProgress()
+        ).runs
 
 
 class RealReplays(Reproducer):

@@ -117,7 +117,7 @@ def list_untested(report: CampaignReport) -> list[str]:
 def _group_records_by_store(report: CampaignReport) -> dict[str, list[RunResult]]:
     records_by_store: dict[str, list[RunResult]] = {}
     for cell, records in zip(report.metadata.cells, report.results.records_by_cell, strict=True):
-        records_by_store.setdefault(cell.plan.target_name, []).extend(records)
+        records_by_store.setdefault(cell.plan.builds_name, []).extend(records)
     return records_by_store
 
 

@@ -41,6 +41,7 @@ from splitbrain.harness.simenv.fault_injection_primitives import (
 from splitbrain.harness.util.units import MILLISECOND
 
 TARGET_BY_KIND = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}
+UPGRADE_KIND = "version:upgrade"
 SWITCH_PREDICATE = "was killed for a change of build"
 VERSION_CHANGE_KINDS = tuple(TARGET_BY_KIND)
 POLL_INTERVAL_NS = 20 * MILLISECOND

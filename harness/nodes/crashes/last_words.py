@@ -55,10 +55,8 @@ WRAPPED_ERRORS = (
 )
 SHUTDOWN = re.compile(r"exit|shut|stop|abort|terminat|clos(e|ing)", re.IGNORECASE)
 VALUE = re.compile(r"\d\w*")
-CAUSE_FIELDS = tuple(  # of structured logs: the error, and then the message
-    re.compile(rf'\b(?:{names})"?[=:] ?"([^"\\]*[A-Za-z]{{2}}[^"\\]*)')
-    for names in ("err|error|error_str|errmsg|cause|reason|expr", "msg|message")
-)
+JSON_TEXT_FIELD = re.compile(r'"([^"]+)": ?"((?:[^"\\]|\\.)*)')
+ROUTINE_FIELD = re.compile(r"[$@]?(t|ts|date|time|timestamp|s|level|severity|c|ctx|svc|logger|thread)")
 
 
 class ExitCause(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -136,9 +134,9 @@ def _has_lived_on(lines: Sequence[str], index: int, last_error: int) -> bool:
 
 
 def strip_json_fields(line: str) -> str:
-    """Leaves only the message and the error of a line of JSON, which may have been cut short."""
-    texts = [text for field in reversed(CAUSE_FIELDS) for text in field.findall(line)] if line.startswith("{") else []
-    return ": ".join(dict.fromkeys(texts)) or line
+    """Leaves the texts of a line of JSON, without its time, level and source. The line may have been cut short."""
+    fields = JSON_TEXT_FIELD.findall(line) if line.startswith("{") else []
+    return ": ".join(text for name, text in fields if text and not ROUTINE_FIELD.fullmatch(name)) or line
 
 
 def has_low_level(line: str) -> bool:

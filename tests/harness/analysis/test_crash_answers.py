@@ -223,7 +223,7 @@ def test_nodes_that_never_came_up_get_no_advice_to_expect_their_crash(run):
     for node in ("n1", "n2"):
         run.exit_node(node, 0, "Error: Could not find or load main class\n", crashed=False, code=1, starts_again=False)
     evidence = "\n".join(finding.evidence for finding in run.analyze_findings())
-    assert "check the adapter's `command`" in evidence
+    assert "check how the adapter starts" in evidence
     assert "expected_crashes" not in evidence
 
 

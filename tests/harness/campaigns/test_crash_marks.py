@@ -109,11 +109,17 @@ def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_stack(tmp_path)
     assert run_night(tmp_path, list_crashes("silent")[0]) == ["new"]
 
 
-def test_last_words_in_json_are_reduced_to_their_message_and_error():
-    line = (
-        '{"t":{"$date":"2027-01-05T02:00:00"},"s":"F","ctx":"conn7","msg":"Giving up","attr":{"error":"torn record"}}'
-    )
-    assert judge_crash(f"{line}\n", 1).last_words == ("Giving up: torn record",)
+@pytest.mark.parametrize(
+    "fields, words",
+    [
+        ('"attr":{"error":"torn record"}}', "torn record"),
+        (r'"error":"open \"wal\": no space"}', r"open \"wal\": no space"),
+        ('"detail":"crc mismatch"}', "crc mismatch"),
+    ],
+)
+def test_last_words_in_json_lose_only_their_routine_fields(fields, words):
+    line = '{"t":{"$date":"2027-01-05T02:00:00"},"s":"F","ctx":"conn7","msg":"Giving up",' + fields
+    assert judge_crash(f"{line}\n", 1).last_words == (f"Giving up: {words}",)
 
 
 def test_unknown_layout_is_not_called_identified_and_shows_its_last_words(tmp_path, capsys):
@@ -215,7 +221,7 @@ def test_night_and_triage_say_if_a_mark_covers_different_stacks(tmp_path, capsys
         ("crashing: exit/the disk is full ", "remove the space"),
         ("crashing:exit/the disk is full", "a space must follow"),
         ("3fa9c1", "the id of a failure"),
-        ("crashing: a node exited unexpectedly: the disk is full", "not the title"),
+        ("crashing: a node exited unexpectedly: the disk is full", "no title"),
         ("crashing: exit/the disk is full", None),
         ("crashing: exit/the term went back", None),
         ("etcd: exit/the disk is full", None),

@@ -7,7 +7,8 @@ import pytest
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.matrix import expand_campaign
-from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
+from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.scripted_bisection import commit_all, create_repository, run_git
 
@@ -108,6 +109,8 @@ def test_night_passes_a_new_format_until_it_loses_the_old_data(splitbrain, proje
     (page,) = project.glob("results/nightly+failures/*.html")
     assert "adapter current (from git:v1)" in page.read_text()
     if bisect:
+        assert splitbrain("replay", "latest-violation", "--build", "current", cwd=project).returncode == 1
+        assert splitbrain("replay", "latest-violation", "--build", f"git:{good}", cwd=project).returncode == 0
         (bisection,) = json.loads((project / "results/nightly/bisections.json").read_text())
         assert [each["commit"] for each in bisection["suspects"]] == [guilty]
 
@@ -124,7 +127,10 @@ def test_faults_are_changes_of_the_build_by_default(tmp_path):
 @pytest.mark.parametrize(
     "keys, message",
     [
-        ({"other_build": "git:v1", "faults": ("version", "chaos")}, 'write "version,chaos"'),
+        ({"other_build": "git:v1", "faults": ("version", "kill")}, "which 'kill' does not"),
+        ({"other_build": "git:v1", "faults": ("version:downgrade",)}, "must upgrade"),
+        ({"other_build": "git:v1", "faults": ("chaos,-version",)}, "must upgrade"),
+        ({"other_build": "git:HEAD"}, "name the earlier build"),
         ({"other_build": "git:v1", "against": "git:v1"}, "each need a"),
         ({"other_build": "current"}, "name the earlier build"),
         ({"faults": ("version",)}, "`other_build` in a campaign"),
@@ -139,14 +145,37 @@ def test_matrix_that_would_test_no_upgrade_is_refused(tmp_path, keys, message):
     "build, other_build, name",
     [
         ("git:v1", "current", "etcd current (from git:v1)"),
-        ("image:etcd:1", "image:etcd:2", "etcd image:etcd:2 (from image:etcd:1)"),
+        ("git:v1", "git:main", "etcd git:main (from git:v1)"),
         ("current", "git:v1", "etcd current (to git:v1)"),
-        ("git:main", "git:v1", "etcd git:main (to git:v1)"),
         ("git:v1", "", "etcd git:v1"),
     ],
 )
-def test_tested_build_comes_first(build, other_build, name):
-    assert Plan(system="etcd", build=build, other_build=other_build).builds_name == name
+def test_tested_build_comes_first_also_when_a_bisection_replaces_it(tmp_path, build, other_build, name):
+    (cell,) = expand(tmp_path, systems=("etcd",), builds=(build,), other_build=other_build)
+    assert cell.plan.builds_name == name
+    assert cell.plan.replace_tested_build("git:abc").builds_name == name.replace(name.split()[1], "git:abc")
+
+
+def test_each_run_of_chaos_upgrades_early(tmp_path):
+    (cell,) = expand(tmp_path, other_build="bug:no-dedup", faults=("chaos,-version:downgrade,-version:mixed",))
+    for seed in range(10):
+        faults = plan_chaos_schedule(cell.make_plan_for_seed(seed), SearchHistory())
+        assert {fault.kind for fault in faults if fault.family == "version"} == {"upgrade"}
+        assert any(fault.family == "version" for fault in faults[:5])
+
+
+@pytest.mark.parametrize("broken, name", [("v1", "adapter git:v1"), ("main", "adapter current (from git:v1) at ")])
+def test_night_blames_the_build_that_does_not_compile(splitbrain, project, broken, name):
+    make = "    make = [sys.executable, '-c', 'import ast; ast.parse(open(\"server.py\").read())']\n"
+    (project / "adapter.py").write_text(ADAPTER + make)
+    for revision in ("v1", "main"):
+        (project / "store/server.py").write_text(f"{SERVER}# {revision}\n" + "(" * (revision == broken))
+        commit_all(project / "store", revision)
+        if revision == "v1":
+            run_git(project / "store", "tag", "--force", "v1")
+    status, summary = run_night(splitbrain, project)
+    assert status == 2
+    assert f"The build {name}" in summary
 
 
 def test_nightly_image_keeps_its_combination_unlike_a_new_release(tmp_path):
