@@ -12,10 +12,12 @@ from splitbrain.harness.analysis.pass_criteria import (
 )
 from splitbrain.harness.analysis.review.failed_starts import list_failed_starts, should_abandon
 from splitbrain.harness.analysis.review.node_exits import NodeExits
+from splitbrain.harness.analysis.service import MIN_JOINT_ANSWERS
 from splitbrain.harness.analysis.slumps import Slump, SlumpDetector
 from splitbrain.harness.analysis.waits import Stake, find_stake
 
 __all__ = [
+    "MIN_JOINT_ANSWERS",
     "NodeExits",
     "PassCriterion",
     "Slump",

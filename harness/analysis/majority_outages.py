@@ -29,6 +29,7 @@ from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
 from splitbrain.harness.util.units import SECOND
 
 OUTAGE_RULE = "outage"
+READS_PART = "reads"
 # A sharded store fails the keys of the node that is out, and a load has few keys at a time.
 MIN_FAILED_KEYS = 5
 
@@ -152,7 +153,7 @@ def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, p
         Outcome.VIOLATION,
         Check.LIVENESS,
         OUTAGE_RULE,
-        "reads" if node else part,
+        READS_PART if node else part,
         node=node or (first_out if period.sick_fault else ""),
         evidence="\n".join(lines),
         at_ns=end_ns,

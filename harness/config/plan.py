@@ -52,6 +52,7 @@ class StoreFit(msgspec.Struct, frozen=True):
 
     roles: tuple[RoleLayout, ...]  # empty unless the adapter declares roles; `nodes` counts those of all roles
     has_leader: bool
+    has_local_state: bool
     time_scale: float  # With 2.0, the store takes twice as long to react to faults as the built-in one.
     operation_timeout_ms: int  # the mean; each operation gets its own random timeout
     attempt_timeout_ms: int  # the mean for a single attempt of an operation
@@ -98,6 +99,7 @@ class Plan(RunSpec, frozen=True):
     fields_set_by_roles: tuple[str, ...] = ()
     roles: tuple[RoleLayout, ...] = ()
     has_leader: bool = msgspec.field(default=True, name="led")
+    has_local_state: bool = False
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     operation_timeout_ms: int = 1000
     attempt_timeout_ms: int = 500

@@ -23,7 +23,7 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE
-from splitbrain.harness.analysis.live_rules import SlumpDetector, Stake, find_stake
+from splitbrain.harness.analysis.live_rules import MIN_JOINT_ANSWERS, SlumpDetector, Stake, find_stake
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.config.load_variation import can_pause_load
 from splitbrain.harness.diagnosis.anomalies import LAG
@@ -54,6 +54,7 @@ MAX_LOOK_SHARE = 0.1  # of the run so far
 NOT_COMPARED = "not tested: whether each replica catches up during the run, since some could not be compared in time"
 PROBED_LAG = "a replica stayed behind until Splitbrain sent another update, which a new leader may need"
 ADVICE_LEADER = "with `is_leader`, it sends none unless the leader is new"
+EARLY_CHECK = "not checked: the reads at each node in a check that came before all nodes had been seen to serve reads"
 KEPT_DIFFERING = "the replicas kept differing"
 
 
@@ -99,6 +100,8 @@ class Demands:
         self._is_fault_quiet = False
         self._waited_ns = self._looked_ns = 0
         self._looked_after = ""
+        self._extra_read_rounds = 2 * MIN_JOINT_ANSWERS
+        self._spared_readers: set[str] = set()  # of which a check has demanded no read while another node was out
         self._rng = Random(f"{log.plan.seed}/nemesis/looks")  # noqa: S311 - not used for security
         self._has_updates = any(list_proving_updates(WORKLOADS[name]) for name in log.plan.workloads)
 
@@ -184,9 +187,21 @@ class Demands:
             self.load.is_quiet = True
             wait.catch_up = CatchUp([compare(group) for group in groups if len(group) > 1], self.now_ns)
         else:
+            self._demand_reads(wait, now_ns)
+
+    def _demand_reads(self, wait: _Wait, now_ns: int) -> None:
+        """A quiet load sends too few reads to show that all nodes serve them, so the first checks send more."""
+        nodes = wait.demand.nodes
+        readers = list(filter(self._slumps.has_served_reads, nodes))
+        is_whole = len(nodes) == len(self._log.plan.node_ids)
+        if is_whole and len(readers) < len(nodes) and self._extra_read_rounds:
+            self._extra_read_rounds -= 1
+        else:
             wait.has_read = True
-            self.load.demand_reads(nodes, list(filter(self._slumps.has_served_reads, nodes)), now_ns)
-            self._restart(wait, now_ns)
+        if not is_whole:
+            self._spared_readers.update(node for node in nodes if node not in readers)
+        self.load.demand_reads(nodes, readers, now_ns)
+        self._restart(wait, now_ns)
 
     def _end_catch_up(self, wait: _Wait, catch_up: CatchUp, now_ns: int) -> None:
         """A replica may depend on a node that is out, unless the adapter promises otherwise."""
@@ -232,7 +247,7 @@ class Demands:
                 return
             record_vain_wait(log, symptom, waited_ns)
         if not is_sick:
-            log.ending.missed_demand = f"it had waited {waited_ns / SECOND:.0f} s for {awaited}"
+            log.ending.missed_demand = f"Splitbrain had waited {waited_ns / SECOND:.0f} s for {awaited}"
         self._end(now_ns, is_met=False)
 
     def _may_have_new_leader(self) -> bool:
@@ -263,13 +278,18 @@ class Demands:
     def _end(self, now_ns: int, *, is_met: bool) -> None:
         assert self._wait
         wait, self._waited_ns = self._wait, self.measure_waited_ns(now_ns)
-        self.cancel()
+        self._cancel()
         if wait.fault_id:
             self.reply(wait.fault_id, is_met)
         else:
             self._looked_ns += wait.earlier_ns + now_ns - wait.start_ns
 
-    def cancel(self) -> None:
+    def finish(self) -> None:
+        self._cancel()
+        if any(map(self._slumps.has_served_reads, self._spared_readers)):
+            self._add_caveat(EARLY_CHECK)
+
+    def _cancel(self) -> None:
         if self._wait and self._wait.catch_up:
             self._wait.catch_up.stop()
         self._wait = None

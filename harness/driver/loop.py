@@ -285,7 +285,7 @@ def _connect_demands(loop: LoopState) -> None:
 
 def _end_demands(loop: LoopState) -> None:
     if loop.demands:
-        loop.demands.cancel()
+        loop.demands.finish()
 
 
 def _begin_final_phase(loop: LoopState) -> None:

@@ -28,7 +28,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.admin.version import UPGRADE_KIND, VERSION
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_named_kind, parse_fault_type_from_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND
-from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
+from splitbrain.harness.faults.compound.simple_steps import REQUESTS, STEPS_MOVE
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.fault_lifecycle import OPTIONAL_PARAMETER
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
@@ -63,7 +63,7 @@ TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`t
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
 TIME_SHARES = {
-    STEPS_MOVE: 0.3,
+    STEPS_MOVE: 0.47,
     "compound": 0.29,
     "crash": 0.3,
     MIXTURE: 0.05,
@@ -71,6 +71,8 @@ TIME_SHARES = {
     "request": 0.02,
     "maintenance": 0.012,
 }
+# Without an operator's requests and `local_state`, steps reach and see little that the other episodes do not.
+PLAIN_STEPS_SHARE = 0.12
 # Multiplies the share of compound faults while one is untried, and then that of mixtures while a fault type is.
 UNTRIED_BOOST = 2
 # Each fault type should get a fixed share of the total testing time. A type can fall behind, for example because
@@ -167,8 +169,17 @@ def _list_due_power_cuts(search_history: SearchHistory, kinds: Sequence[str]) ->
     return [kind for kind in cuts if kind not in search_history.kinds]
 
 
+def _choose_time_shares(plan: Plan, fault_types: Collection[str]) -> Mapping[str, float]:
+    if plan.has_local_state or any(name in fault_types for name in REQUESTS.values()):
+        return TIME_SHARES
+    return {**TIME_SHARES, STEPS_MOVE: PLAIN_STEPS_SHARE}
+
+
 def _compute_seconds_used(
-    search_history: SearchHistory, kinds_by_episode: Mapping[str, Sequence[str]], max_lag_seconds: float
+    search_history: SearchHistory,
+    kinds_by_episode: Mapping[str, Sequence[str]],
+    shares: Mapping[str, float],
+    max_lag_seconds: float,
 ) -> dict[str, float]:
     """Returns the testing time that each type of episode counts as having had in earlier runs."""
     seconds_used = {}
@@ -177,9 +188,9 @@ def _compute_seconds_used(
         seconds_used[name] = seconds / MEAN_OVERLAP if name == MIXTURE else seconds
     # The planner picks the category that is furthest behind. If earlier runs excluded `crash` faults, for example, this
     # run would have only crashes. So limit how far a category counts as being from its share.
-    total_seconds, total_share = sum(seconds_used.values()), sum(TIME_SHARES[name] for name in seconds_used)
+    total_seconds, total_share = sum(seconds_used.values()), sum(shares[name] for name in seconds_used)
     for name, seconds in seconds_used.items():
-        fair_seconds = total_seconds * TIME_SHARES[name] / total_share
+        fair_seconds = total_seconds * shares[name] / total_share
         seconds_used[name] = min(max(seconds, fair_seconds - max_lag_seconds), fair_seconds + max_lag_seconds)
     return seconds_used
 
@@ -208,8 +219,9 @@ class _EpisodePlanner:
         self._read_only_failovers = ReadOnlyFailovers(plan, kinds_by_type)
         self._attempts_by_kind = count_turns_by_kind(search_history)
         self._planned_count_by_type: Counter[str] = Counter()
+        self._shares = _choose_time_shares(plan, kinds_by_type)
         self._seconds_used = _compute_seconds_used(
-            search_history, self._kinds_by_episode, MAX_CATCH_UP_SHARE * plan.seconds
+            search_history, self._kinds_by_episode, self._shares, MAX_CATCH_UP_SHARE * plan.seconds
         )
         if len(self._seconds_used) > 1 and self._rng.random() > plan.seconds / ALWAYS_WRITE_FAULTS_SECONDS:
             self._seconds_used.pop(WRITE_FAULT, None)
@@ -283,7 +295,7 @@ class _EpisodePlanner:
         """Returns the first fault of an episode of the type that is furthest behind its share."""
         # Without the added time, a new search would begin with one episode of each type, however rare.
         head_seconds = ASSUMED_SECONDS * self._plan.time_scale / 2
-        scores = {name: (seconds + head_seconds) / TIME_SHARES[name] for name, seconds in self._seconds_used.items()}
+        scores = {name: (seconds + head_seconds) / self._shares[name] for name, seconds in self._seconds_used.items()}
         attempts_by_type = self._weighted_attempts_by_type()
         moves = self._kinds_by_episode.get(COMPOUND.name, ())
         if has_untried_moves(moves, self._attempts_by_kind):

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from splitbrain.harness.analysis.majorities import MajorityPeriod, find_lost_data
 from splitbrain.harness.analysis.majority_outages import MajorityService
 from splitbrain.harness.analysis.outages import MIN_WAITED_SHARE, Absence, Outage
+from splitbrain.harness.analysis.pauses import Pause
 from splitbrain.harness.analysis.slumps import may_be_conflicts
 from splitbrain.harness.diagnosis.lowered import Lowered
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
@@ -30,7 +31,9 @@ OUTAGE_PREFIX = "outage: "
 NOT_JUDGED = "not-judged"
 PROMISE = "`survives_minority_loss`"
 ADVICE_PROMISE = f"set {PROMISE} in the adapter, to True if the store should serve then, or else to False"
-HELD_TO_THE_END = "but the clients were waiting for earlier requests; a shorter timeout lets them ask again"
+HELD_TO_THE_END = (
+    "but the clients were waiting for earlier requests; shorter timeouts in the adapter let them ask again"
+)
 MIN_BRIEF_OUTAGE_NS = 1.5 * SECOND  # times `time_scale`; a failover takes less
 
 
@@ -55,17 +58,21 @@ def describe_brief_outage(log: RunLog, served: MajorityService) -> Iterator[str]
     if brief:
         pause, period = max(brief, key=lambda each: each[0].length_ns)
         advice = f"; {ADVICE_PROMISE}" if period.is_clean and log.expected.survives_minority_loss is None else ""
-        reason = "which ended before the recovery timeout"
-        if period.end_ns - period.start_ns > log.max_outage_ns:
-            reason = (
-                HELD_TO_THE_END
-                if pause.has_waiting_clients
-                else "but the requests do not show that for the whole timeout"
-            )
+        reason = _explain_brevity(log, pause, period)
         yield (
             f"although a majority was up and connected, no update succeeded for"
             f" {pause.length_ns / SECOND:.1f} s while {period.describe()}, {reason}{advice}"
         )
+
+
+def _explain_brevity(log: RunLog, pause: Pause, period: MajorityPeriod) -> str:
+    if log.expected.survives_minority_loss is False:
+        return f"which the adapter allows by denying {PROMISE}"
+    if period.end_ns - period.start_ns <= log.max_outage_ns:
+        return "which ended before the recovery timeout"
+    if pause.has_waiting_clients and 2 * pause.unserved_ns < pause.length_ns:
+        return HELD_TO_THE_END
+    return "but the requests that failed span less than the recovery timeout"
 
 
 def find_other_reason(log: RunLog, outage: Outage) -> str | None:

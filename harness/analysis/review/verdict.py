@@ -196,8 +196,8 @@ def _review_coverage(log: RunLog, found: Detections, outages: Sequence[Outage], 
     elif not has_failure and (evidence := describe_short_wait(log)):
         review.add(Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="a full wait", evidence=evidence), None)
     elif not has_failure and ending.missed_demand:
-        evidence = f"the load ended early, since {ending.missed_demand}, but the history does not show why"
-        review.add(Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="all demands", evidence=evidence), None)
+        evidence = f"the load ended since {ending.missed_demand}, which proved no outage here; try `replay`"
+        review.add(Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="a full load", evidence=evidence), None)
     has_failed_early = not ending.completed and (has_failure or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR))
     if has_failed_early or is_ruled_out or log.recovery.stuck_step or log.findings_of_checks(Check.INVARIANT):
         log.skipped_checks.append(SkippedCheck(Check.PASS_CRITERION, "the run ended early"))

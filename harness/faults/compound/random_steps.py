@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.leader_election_scenarios import isolate_each_new_leader
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script
@@ -49,6 +50,8 @@ async def take_steps(script: Script) -> None:
     drawer = _StepDrawer(player)
     steps = None if given is None else [parse_step(text, script.parameters.order) for text in given]
     verbs = drawer.ways if steps is None else [step.verb for step in steps]
+    if lacking := [verb for verb in verbs if verb in REQUESTS and not player.can_send(verb)]:
+        raise ClusterError(f"the adapter has no method for the step `{lacking[0]}`; see docs/reference/adapters.md")
     if Verb.POWER in verbs and player.controls.ctx.optional_disks:
         script.controls.prepare_power_cut(script.nodes)
     if steps is not None:
@@ -67,19 +70,13 @@ class _StepDrawer:
 
     def __init__(self, player: StepPlayer) -> None:
         self._player, self._script, self._rng = player, player.script, player.script.rng
-        parameters, admin = player.script.parameters, player.controls.ctx.admin
+        parameters = player.script.parameters
         ways = [verb for verb, fault_type in WAYS_OUT.items() if fault_type in parameters.step_types]
         self.ways = self._rng.sample(ways, self._rng.randint(min(2, len(ways)), len(ways)))
-        is_possible = {
-            Verb.SNAPSHOT: admin.can("take_snapshot"),
-            Verb.MAINTAIN: bool(admin.maintenance_actions),
-            Verb.TRANSFER: admin.can("transfer_leadership"),
-            Verb.REMOVE: player.controls.can_change_members,
-        }
         self._request_weights = {
             verb: weight
             for verb, (chance, weight) in REQUEST_ODDS.items()
-            if self._rng.random() < chance and is_possible[verb] and REQUESTS[verb] in parameters.step_types
+            if self._rng.random() < chance and player.can_send(verb) and REQUESTS[verb] in parameters.step_types
         }
         self._spares_majority = parameters.spares_majority
         self._leader: str | None = None
@@ -196,7 +193,7 @@ class _StepDrawer:
 
 STEPS = CompoundFault(
     name=STEPS_MOVE,
-    summary="simple steps at random, between which the store must make progress",
+    summary="simple steps, between which the store must make progress",
     run=take_steps,
     fault_types=frozenset(),
     optional_types=STEP_TYPES,

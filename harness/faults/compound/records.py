@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Iterator
 
 import msgspec
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.faults.compound.simple_steps import STEP_TYPES, parse_step
+from splitbrain.harness.faults.compound.simple_steps import STEP_TYPES, STEPS_MOVE, Verb, parse_step
 from splitbrain.harness.faults.fault_type import InvalidParameter
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
@@ -73,6 +74,10 @@ def find_invalid_compound_parameters(fault: Fault) -> Iterator[InvalidParameter]
     for name in ("outlasts_failover", "may_stop_clocks", "restarts_peers", "has_loop", "spares_majority", "is_quiet"):
         if not isinstance(value := fault.parameters.get(name, False), bool):
             yield InvalidParameter(name, value, "true or false")
+    known_names = CompoundParameters.__struct_fields__
+    for name in sorted(fault.parameters.keys() - set(known_names)) if fault.kind == STEPS_MOVE else ():
+        for meant in difflib.get_close_matches(name, known_names, n=1, cutoff=0.75):
+            yield InvalidParameter(name, fault.parameters[name], f"no such parameter; did you mean {meant}?")
     types = fault.parameters.get("step_types", ())
     if not isinstance(types, list | tuple) or not all(each in sorted(STEP_TYPES) for each in types):
         yield InvalidParameter("step_types", types, f"a list of some of {', '.join(sorted(STEP_TYPES))}")
@@ -80,8 +85,10 @@ def find_invalid_compound_parameters(fault: Fault) -> Iterator[InvalidParameter]
     if not isinstance(steps, list | tuple):
         yield InvalidParameter("steps", steps, 'a list such as ["cut n3", "write 1", "back n3", "check"]')
         return
+    nodes = fault.parameters.get("order", ())
     for text in steps:
         try:
-            parse_step(str(text), fault.parameters.get("order", ()))
+            parse_step(str(text), nodes)
         except ValueError:
-            yield InvalidParameter("steps", text, 'a step such as "cut n3" or "write 1"; see docs/availability.md')
+            expected = f'a step such as "cut n3" or "write 1", at {", ".join(map(str, nodes)) or "a node of `order`"}'
+            yield InvalidParameter("steps", text, f"{expected}; the steps are {', '.join(Verb)}")

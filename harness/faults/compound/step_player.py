@@ -49,6 +49,15 @@ class StepPlayer:
         """A removed node counts as a member that is out, which errs on the side of the store."""
         return 2 * len(self.healthy) > len(self.script.nodes)
 
+    def can_send(self, request: Verb) -> bool:
+        admin = self.controls.ctx.admin
+        return {
+            Verb.SNAPSHOT: admin.can("take_snapshot"),
+            Verb.MAINTAIN: bool(admin.maintenance_actions),
+            Verb.TRANSFER: admin.can("transfer_leadership"),
+            Verb.REMOVE: self.controls.can_change_members,
+        }[request]
+
     def find_leader(self) -> str | None:
         return self.script.current_leader(self.healthy) if self.controls.has_leader and self.healthy else None
 
@@ -121,7 +130,7 @@ class StepPlayer:
             requests = {leader: partial(admin.transfer_leadership, leader, step.nodes[0])} if leader else {}
         elif step.verb is Verb.SNAPSHOT:
             text = "take a snapshot"
-            requests = {node: partial(admin.take_snapshot, node) for node in step.nodes if admin.can("take_snapshot")}
+            requests = {node: partial(admin.take_snapshot, node) for node in step.nodes}
         else:
             text = f"run `{step.action}`"
             nodes = step.nodes if step.action in admin.maintenance_actions else ()
@@ -139,7 +148,7 @@ class StepPlayer:
     def can_remove(self, node: str) -> bool:
         """The others must all be there, or they might be no majority of the new members."""
         is_kept = node not in self.out or not self.controls.ctx.admin.removal_is_final
-        return not self.removed and self.out.keys() <= {node} and is_kept and self.controls.can_change_members
+        return not self.removed and self.out.keys() <= {node} and is_kept
 
     async def _change_members(self, step: SimpleStep) -> None:
         """A change that is still pending could take effect at any time, so it ends the script."""

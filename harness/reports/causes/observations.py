@@ -66,6 +66,8 @@ def list_observations(
         if last_good:
             is_silent = incident.witness and not incident.is_outage
             kind = "served its last request" if is_silent else "acknowledged the last update"
+            if incident.is_outage and last_good.is_read:
+                kind = "served its last read"
             yield StoryLine(last_good.last_event_ns, f"{last_good.node or 'the store'} {kind}")
     elif incident.symptom is Symptom.WATCH:
         # A watch may lag, so it is no mistake to serve one while cut off.

@@ -103,7 +103,7 @@ def tell_story(run: RunFiles) -> Story | None:
         *_explain_faults(run, [*told, *further]),
         *_list_caveats(run, told),
     ]
-    nodes = _list_suspect_nodes(incident, told, list_possible_forwarders(run, incident))
+    nodes = _list_suspect_nodes(run, incident, told)
     start_ns = min([incident.start_ns, window.end_ns, *(step.start_ns for step in told)])
     query = _build_log_query(run, incident, window, nodes, told)
     log_lines = select_log_lines(run, query)
@@ -209,8 +209,10 @@ def _explain_faults(run: RunFiles, steps: Sequence[FaultStep]) -> list[str]:
     return list(dict.fromkeys(lines))
 
 
-def _list_suspect_nodes(incident: Incident, told: Sequence[FaultStep], forwarders: Sequence[str]) -> list[str]:
-    hit = list(told[0].nodes) if told else []
+def _list_suspect_nodes(run: RunFiles, incident: Incident, told: Sequence[FaultStep]) -> list[str]:
+    hit, forwarders = list(told[0].nodes) if told else [], list_possible_forwarders(run, incident)
+    if incident.is_outage and not incident.witness:  # It is the others that should have served.
+        return [node for node in run.nodes if node not in hit] or hit
     wrong = [incident.witness, incident.rival.node if incident.rival else ""]
     involved = [node for node in (*wrong, incident.writer) if node not in forwarders]
     if incident.symptom in {Symptom.WRONG_STATE, Symptom.EXTRA_EFFECT}:

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import rules as history_rules
+from splitbrain.harness.analysis.majority_outages import OUTAGE_RULE
 from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE, get_anomaly_type
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.outcome import Check
@@ -172,6 +173,10 @@ RULE_DESCRIPTIONS = {
         "after etcd's API guarantees",
     ),
     "live": RuleDescription("Once the faults are over, the store responds again.", "what every run requires"),
+    OUTAGE_RULE: RuleDescription(
+        "While a majority of the nodes is up and connected, the store serves within its recovery timeout.",
+        "a promise of the adapter, such as `survives_minority_loss`",
+    ),
     "stays-up": RuleDescription(
         "A node does not exit unexpectedly under faults that the store must survive.",
         "what every run requires",
@@ -181,7 +186,7 @@ RULE_DESCRIPTIONS = {
         "the node's own log",
     ),
     "replicas-agree": RuleDescription(
-        "Once the faults are over, all replicas come to hold the same data.",
+        "Replicas that are up and connected come to hold the same data.",
         "what every run requires",
     ),
     "asserted": RuleDescription(
@@ -235,6 +240,8 @@ def find_violated_rule(findings: Sequence[Finding]) -> RuleDescription | None:
 def _find_specific_rule_name(finding: Finding) -> str | None:
     if finding.check == Check.ASSERTION:
         return finding.part or "asserted"
+    if finding.check == Check.LIVENESS and finding.rule == OUTAGE_RULE:
+        return OUTAGE_RULE
     if finding.check != Check.HISTORY and finding.promise != TIMELY_EXPIRY:
         return RULE_BY_CHECK.get(finding.check, finding.rule)
     if get_anomaly_type(finding.rule).canonical_name == MISSED_UPDATE:

@@ -53,10 +53,13 @@ def test_failover_within_the_timeout_is_the_pause_of_a_pass():
     assert analysis.longest_pause_seconds == pytest.approx(1.5, abs=0.2)
 
 
-def test_fault_that_ends_before_the_timeout_leaves_a_caveat():
-    found, analysis = judge(stall(3, 5), (kill(3.1, 5),), promise=True)
+@pytest.mark.parametrize(
+    "promise, reason", [(True, "ended before the recovery timeout"), (False, "the adapter allows")]
+)
+def test_fault_that_ends_before_the_timeout_leaves_a_caveat(promise, reason):
+    found, analysis = judge(stall(3, 5), (kill(3.1, 5),), promise=promise)
     assert not found
-    assert any("which ended before the recovery timeout" in caveat for caveat in analysis.caveats)
+    assert any(f"which {reason}" in caveat for caveat in analysis.caveats)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.shrink.step_passes import list_given_steps, shorten_scripts
 from splitbrain.harness.faults.compound.records import find_invalid_compound_parameters
-from splitbrain.harness.faults.compound.simple_steps import describe_steps
+from splitbrain.harness.faults.compound.simple_steps import REQUESTS, describe_steps
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.units import SECOND
@@ -57,3 +57,21 @@ def test_script_shrinks_to_the_steps_that_matter():
         scenario = shorter
     text = describe_steps(list_given_steps(scenario.faults[0]))
     assert text == "cut off n3; write once; reconnect n3; check the nodes"
+
+
+@pytest.mark.parametrize("name, meant", [("step", "steps"), ("quiet", "is_quiet")])
+def test_misspelled_parameter_is_refused(name, meant):
+    fault = make_fault("cut n1")
+    assert not list(find_invalid_compound_parameters(fault))
+    fault.parameters[name] = True
+    (problem,) = find_invalid_compound_parameters(fault)
+    assert problem.expected.endswith(f"did you mean {meant}?")
+
+
+def test_steps_get_more_time_if_the_adapter_offers_them_more():
+    def count_episodes(lacking, **fields):
+        plan = Plan(nodes=3, faults=("chaos",), seconds=600.0, **fields)
+        return sum(fault.kind == "steps" for fault in plan_chaos_schedule(plan, SearchHistory(), lacking))
+
+    plain = count_episodes(REQUESTS.values())
+    assert 0 < 2 * plain < min(count_episodes(()), count_episodes(REQUESTS.values(), has_local_state=True))

@@ -12,10 +12,13 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.signatures import select_failures
-from splitbrain.harness.driver.demands import NOT_COMPARED
+from splitbrain.harness.driver.demands import EARLY_CHECK, NOT_COMPARED
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.faults.compound.simple_steps import parse_step
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.causes.story import tell_story
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.text.rules import find_violated_rule
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_log_file import read_run_log
 from splitbrain.harness.util.progress import SilentProgress
@@ -31,10 +34,19 @@ MISSED_UPDATE = ("write 1", "kill follower n3", "write 1", "wait", "back n3", "c
 
 
 def play(folder, steps, build, *, adapter="Stuck", promise="yes"):
+    plan = replace(PLAN, system=f"{ADAPTER}:{adapter}", build=build, options=(f"promise={promise}",))
+    return play_plan(folder, steps, plan, SECOND)
+
+
+def play_from_start(folder, steps):
+    plan = replace(PLAN, system=str(ADAPTER.parents[1] / "neighborly_store.py"), workloads=("read-write",))
+    return play_plan(folder, steps, replace(plan, has_leader=False), 0)
+
+
+def play_plan(folder, steps, plan, at_ns):
     parameters = {"order": NODES, "seed": 1, "steps": steps, "is_quiet": True}
-    fault = Fault("compound-1", "compound", "steps", ("all",), parameters, SECOND, 2 * SECOND)
-    plan = replace(PLAN, system=f"{ADAPTER}:{adapter}", build=build, options=(f"promise={promise}",), out=str(folder))
-    scenario = generate_scenario(replace(plan, faults=("compound",), scheduled_faults=(fault,)))
+    fault = Fault("compound-1", "compound", "steps", ("all",), parameters, at_ns, 2 * SECOND)
+    scenario = generate_scenario(replace(plan, faults=("compound",), scheduled_faults=(fault,), out=str(folder)))
     return read_run_log(Path(run_scenario(scenario, SilentProgress(), report=False).run))
 
 
@@ -78,6 +90,29 @@ def test_node_that_has_missed_one_update_must_catch_up_without_another(tmp_path)
     assert judge(log)[0] == {"replicas/lag": Outcome.VIOLATION}
 
 
+def test_quiet_check_learns_that_all_nodes_serve_reads(tmp_path):
+    log = play_from_start(tmp_path, ("write 1", "check", "kill n3", "check"))
+    assert judge(log)[0] == {"liveness/outage/reads": Outcome.VIOLATION}
+    run = read_run(next(tmp_path.glob("runs/2*")))
+    story = tell_story(run)
+    assert (story.nodes, story.incident.last_good.is_read) == (["n2"], True)
+    assert "n3" in story.opening[-1]
+    assert "majority" in find_violated_rule(run.findings).statement
+
+
+def test_check_before_all_nodes_have_served_reads_leaves_a_caveat(tmp_path):
+    log = play_from_start(tmp_path, ("kill n3", "check", "back n3", "check"))
+    failures, caveats = judge(log)
+    assert not failures
+    assert EARLY_CHECK in caveats
+
+
+def test_step_that_the_adapter_cannot_play_fails_its_fault(tmp_path):
+    analysis = analyze_run(play(tmp_path, ("write 1", "snapshot n1"), "correct"))
+    assert analysis.outcome != Outcome.PASS
+    assert "no method for the step `snapshot`" in str([*analysis.findings, *analysis.caveats])
+
+
 def test_check_of_unreadable_replicas_leaves_a_caveat(tmp_path):
     log = play(tmp_path, ("write 1", "check"), "correct", adapter="StuckWithUnreadableState")
     assert NOT_COMPARED in judge(log)[1]
@@ -92,6 +127,7 @@ def test_correct_store_passes_and_states_its_failover(tmp_path):
     log = play(tmp_path, (*MISSED_UPDATE, *FAILOVER), "correct", adapter="StuckWithState")
     analysis = analyze_run(log)
     assert analysis.outcome == Outcome.PASS
+    assert EARLY_CHECK not in analysis.caveats
     assert 0 < analysis.longest_pause_seconds < 4
 
 
