@@ -79,7 +79,7 @@ def tell_story(run: RunFiles) -> Story | None:
     all_steps = list_fault_steps(run)
     suspects = Suspects(run, incident, all_steps)
     window, steps = suspects.window, suspects.list_in_window()
-    told = _select_told_steps(suspects, steps)
+    told = _select_told_steps(incident, suspects, steps)
     opening = []
     if not run.imported_from and not suspects.needs_no_fault:
         opening = [f"{capitalize_sentence(_write_opening(incident, suspects, told, all_steps), run.nodes)}."]
@@ -137,7 +137,10 @@ def _build_log_query(
     )
 
 
-def _select_told_steps(suspects: Suspects, steps: Sequence[FaultStep]) -> list[FaultStep]:
+def _select_told_steps(incident: Incident, suspects: Suspects, steps: Sequence[FaultStep]) -> list[FaultStep]:
+    """An outage is about the nodes that were out, although these are not the ones that went wrong."""
+    if incident.is_outage and (in_force := [step for step in steps if step.spans(incident.end_ns, incident.end_ns)]):
+        return in_force[:MAX_TOLD_STEPS]
     first = next((step for step in steps if suspects.find_reach(step) is not Reach.BYSTANDER), None)
     return [first, *suspects.list_companions(first)][:MAX_TOLD_STEPS] if first else []
 
@@ -212,7 +215,7 @@ def _explain_faults(run: RunFiles, steps: Sequence[FaultStep]) -> list[str]:
 def _list_suspect_nodes(run: RunFiles, incident: Incident, told: Sequence[FaultStep]) -> list[str]:
     hit, forwarders = list(told[0].nodes) if told else [], list_possible_forwarders(run, incident)
     if incident.is_outage and not incident.witness:  # It is the others that should have served.
-        return [node for node in run.nodes if node not in hit] or hit
+        return [node for node in run.nodes if all(node not in step.nodes for step in told)] or hit
     wrong = [incident.witness, incident.rival.node if incident.rival else ""]
     involved = [node for node in (*wrong, incident.writer) if node not in forwarders]
     if incident.symptom in {Symptom.WRONG_STATE, Symptom.EXTRA_EFFECT}:

@@ -96,7 +96,7 @@ def test_quiet_check_learns_that_all_nodes_serve_reads(tmp_path):
     run = read_run(next(tmp_path.glob("runs/2*")))
     story = tell_story(run)
     assert (story.nodes, story.incident.last_good.is_read) == (["n2"], True)
-    assert "n3" in story.opening[-1]
+    assert [step.nodes for step in story.told_steps] == [("n3",)]
     assert "majority" in find_violated_rule(run.findings).statement
 
 
