@@ -286,7 +286,7 @@ class Demands:
 
     def finish(self) -> None:
         self._cancel()
-        if any(map(self._slumps.has_served_reads, self._spared_readers)):
+        if any(map(self._slumps.has_served_reads, sorted(self._spared_readers))):
             self._add_caveat(EARLY_CHECK)
 
     def _cancel(self) -> None:

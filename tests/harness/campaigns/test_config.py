@@ -18,7 +18,7 @@ from tests.support.source_tree import ROOT
     [
         (
             "name = 'x'\n[[matrix]]\nseeds = [1]\nbuild = ['current']",
-            r"wrong\.toml, line 4: .*unknown field `build` .*; did you mean builds or budget\?",
+            r"wrong\.toml, line 4: .*unknown field `build` .*; did you mean builds or other_build or budget\?",
         ),
         (
             "name = 'x'\n[[matrix]]\nseeds = [1]\nconcurrency = 3\n[[matrix]]\nconcurrency = 'three'\nseeds = [2]",

@@ -79,7 +79,7 @@ def test_outage_without_its_control_is_neither_judged_nor_remembered(stuck, earl
     log = replace(stuck, times=replace(stuck.times, load_end_ns=list_outages(stuck)[0].end_ns - early_ns))
     analysis = analyze_run(log)
     assert analysis.outcome == Outcome.PASS
-    assert analysis.caveats[0].startswith("although a majority")
+    assert analysis.caveats[0].startswith("no update succeeded")
     assert "load ended" in analysis.caveats[0]
     assert not summarize_faults_tried_in_run(log, analysis, "").outages
 
