@@ -48,6 +48,7 @@ CAMPAIGN_INTERRUPTED_MESSAGE = (
 RECENT_JOBS = 5
 COMPARISON_SECONDS = 600  # twelve pairs of runs of a slow store
 MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking and bisections; as much again for comparisons
+MAX_URGENT_SHARE = 3 / 4  # for all of these, in a red night that is too short for an answer otherwise
 
 
 class JobDispatcher:
@@ -164,11 +165,15 @@ class JobDispatcher:
             reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
         shrink_seconds = estimate_shrink_seconds(results, self._marks, results.run_count)
         reserved += min(shrink_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
+        urgent_seconds = 0.0
         if self._bisections and budget_seconds and not self._lacks_least_runs():
             wanted_seconds = reserved + self._bisections.estimate_seconds(results, self._marks)
             reserved = max(reserved, min(wanted_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds))
+            urgent_seconds = self._bisections.estimate_urgent_seconds(results)
         comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
-        reserved += min(comparison_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
+        comparison_seconds = min(comparison_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
+        urgent_seconds = min(urgent_seconds + comparison_seconds, MAX_URGENT_SHARE * budget_seconds)
+        reserved = max(reserved + comparison_seconds, urgent_seconds)
         return bool(
             (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
             or (campaign.runs and self._started_seed_count >= campaign.runs)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import Counter
 from collections.abc import Hashable, Sequence
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import interrupt_after
@@ -29,6 +31,8 @@ logger = logging.getLogger("splitbrain")
 
 # A long night does not reserve its whole third, which a quick answer would waste.
 RESERVED_RUNS = 200  # enough for a failure in a tenth of the runs
+ANSWER_RUNS = 60  # enough for a frequent failure; a suspect's parent alone must pass 22
+MIN_SIGHTINGS = 3  # Then a failure is frequent enough for an answer, and has a rate.
 MIN_RESERVED_SECONDS = 600.0  # Revisions must be built, however short the runs are.
 SLOWDOWN_SECONDS = 1_200.0
 OVERTIME_SECONDS = 600.0  # Then a build or a run is taken to hang.
@@ -65,9 +69,17 @@ class NightBisections:
                 logger.exception("the bisections of %s cannot be planned", self._folder)
         seconds = SLOWDOWN_SECONDS * sum(map(self._finder.may_bisect_slowdown, self._metadata.cells))
         for subject in self._open_subjects:
-            tally = results.tallies[subject.cell]
-            seconds += max(MIN_RESERVED_SECONDS, RESERVED_RUNS * tally.wall_seconds / max(1, tally.run_count))
+            seconds += max(MIN_RESERVED_SECONDS, RESERVED_RUNS * _estimate_run_seconds(results, subject))
         return seconds
+
+    def estimate_urgent_seconds(self, results: CampaignResults) -> float:
+        """Returns the time for one answer, if the night is red anyway. Further runs would mostly repeat its failure."""
+        sightings: Counter[str] = Counter()
+        for bucket in results.buckets.values():
+            if bucket.status != GroupStatus.KNOWN:
+                sightings[bucket.signature] += bucket.runs
+        urgent = (each for each in self._open_subjects if sightings[each.bisection.signature] >= MIN_SIGHTINGS)
+        return min((ANSWER_RUNS * _estimate_run_seconds(results, each) for each in urgent), default=0.0)
 
     def run_all(self, report: CampaignReport, seconds: float, spare_seconds: float) -> None:
         """Leaves `spare_seconds` of that time once it has found a failure's commit. Ctrl-C stops only this."""
@@ -118,3 +130,8 @@ class NightBisections:
                     search.bisection = replace(search.bisection, reason=f"{problem}; {UNFINISHED_REASON}")
                 finally:
                     write_bisections(self._folder, [each.bisection for each in searches])
+
+
+def _estimate_run_seconds(results: CampaignResults, subject: Subject) -> float:
+    tally = results.tallies[subject.cell]
+    return tally.wall_seconds / max(1, tally.run_count)
