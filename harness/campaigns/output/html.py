@@ -28,11 +28,13 @@ from splitbrain.harness.campaigns.output.markdown import (
 from splitbrain.harness.campaigns.output.overview import NightOverview
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.templates import render_html_page
+from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS
 
 
 def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night: NightOverview) -> str:
     coverage = sum_fault_coverage_by_store(report.results)
     nights = [summary, *read_earlier_nights(report.folder, report.metadata.campaign)]
+    tallies = report.results.tallies
     compared = zip(night.comparisons, summary.comparisons, strict=True)
     return render_html_page(
         "campaign.html",
@@ -47,17 +49,17 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
             zip(
                 format_configuration_table_rows(report),
                 _label_builds_of_cells(report, summary),
-                report.results.tallies,
+                tallies,
                 strict=True,
             )
         ),
-        outcomes=list(Outcome),
+        outcomes={each: OUTCOME_LABELS[each] for each in Outcome if any(tally.outcomes[each] for tally in tallies)},
         scope_notes=describe_how_much_was_tested(report),
         untested=list_untested(report),
         unseen_situations=list_unseen_situations(report),
         pauses=describe_pauses(report),
         caveats=summarize_caveats_by_store(report),
-        has_passes=any(tally.outcomes[Outcome.PASS] for tally in report.results.tallies),
+        has_passes=any(tally.outcomes[Outcome.PASS] for tally in tallies),
         trend_of_night=_trace_largest_combination(nights),
         speed_trends={each.entry.page: trace_speed(record, nights) for each, record in compared},
         count_failed=count_failed,

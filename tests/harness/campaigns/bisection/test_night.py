@@ -528,6 +528,21 @@ def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, 
     assert runs + len(project.bisected) <= 30
 
 
+@pytest.mark.parametrize(
+    "time, least, is_known, runs",
+    [("60m", 1, False, 15), ("60m", 26, False, 26), ("60m", 1, True, 59), ("4h", 1, False, 160)],
+    ids=["short", "least comes first", "known", "long"],
+)
+def test_short_red_night_leaves_time_for_an_answer(project, time, least, is_known, runs):
+    project.play(0)
+    if is_known:
+        project.mark("known")
+    bisections = project.play(12, 3, time=time, matrix=Matrix(seeds="fresh", least=least))
+    assert project.report.results.run_count == runs
+    if runs == 15:
+        assert project.find_culprit(bisections) == 6
+
+
 def test_first_bisection_leaves_no_time_for_experiments(project, monkeypatch):
     monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 600)
     project.play(0)
