@@ -30,7 +30,7 @@ from splitbrain.harness.campaigns.failure_groups import (
 )
 from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights, read_night
-from splitbrain.harness.campaigns.history.states import FailureState, State, count_failed, list_failures
+from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until
 from splitbrain.harness.campaigns.known_failures import (
     NO_EVIDENCE,
@@ -379,7 +379,7 @@ def _print_failure(failure: FailureState, folder: Path, campaign: str) -> None:
         f"{GroupStatus.KNOWN if is_known else group.status:<6} [bold]{group.id}[/]  {escape(group.title)}"
     )
     start = failure.describe_start()
-    lines = [f"{count_failed(failure.tonight)}, of {join_with_and(list(group.builds))}; {start[0]}"]
+    lines = [f"{failure.count_tonight()}, of {join_with_and(list(group.builds))}; {start[0]}"]
     lines += [line for line in failure.describe_origin() if line != start[0] and not (is_known and line in start)]
     lines += [line for line in group.remarks if not (is_known and line in group.differences)]
     lines += f"cause: {group.cause}".splitlines() if group.cause else []

@@ -15,6 +15,8 @@ from splitbrain.harness.campaigns.bisection.conclusion import (
     Confirmation,
     Suspect,
     describe_suspects,
+    format_probability,
+    is_likelier_than_rest,
     list_omitted_commits,
 )
 from splitbrain.harness.campaigns.sightings import GroupStatus
@@ -136,6 +138,15 @@ class Bisection(msgspec.Struct, frozen=True):
     def omitted_commits(self) -> list[str]:
         """The suspects that `describe` only counts."""
         return list_omitted_commits(self.suspects)
+
+    def summarize(self) -> str:
+        """Is `describe` for a headline: it does not list the commits that are left."""
+        if self.state != BisectionState.UNFINISHED:
+            return self.describe()
+        if not self.suspects or not is_likelier_than_rest(self.suspects[0].probability):
+            return "its commit is not known yet"
+        first, change = self.suspects[0], "more frequent since" if self.status == GroupStatus.RISEN else "since"
+        return f"probably {change} {first.label}, with {format_probability(first.probability)}; not confirmed yet"
 
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure."""

@@ -18,6 +18,7 @@ from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.util.text import format_count, join_with_and
 
 MINUTE_LENGTH = len("2027-01-03 02:00")
+MAX_SCOPE_LENGTH = 24
 
 
 class State(StrEnum):
@@ -134,12 +135,26 @@ class FailureState(NamedTuple):
         clean = self.period.clean_before
         return self._format_night(clean[0], [clean[0].build]) if clean else ""
 
+    def count_tonight(self) -> str:
+        """Returns a text such as "8 of 8 runs (partition)", with what tells these runs from the night's others."""
+        tonight = self.tonight
+        own = {each.combination for each in tonight}
+        others = {each.combination for each in self.life.nights[-1].combinations} - own
+        if not own or not others:
+            return count_failed(tonight)
+        if len(own) == 1:
+            parts = tonight[0].combination.split(", ")
+            scope = ", ".join(part for part in parts if any(part not in other.split(", ") for other in others))
+            if 0 < len(scope) <= MAX_SCOPE_LENGTH:
+                return f"{count_failed(tonight)} ({scope})"
+        return f"{count_failed(tonight)} ({len(own)} of {len(own | others)} combinations)"
+
     def describe_state(self) -> str:
         """Returns the one fact that matters most now."""
         if self.state in {State.GONE, State.UNSEEN}:
             return self.describe_end()
         if self.bisection and has_result(self.bisection):
-            return self.bisection.describe()
+            return self.bisection.summarize()
         if self.state is State.RISEN:
             return "".join(self.group.differences[-1:])
         return self.describe_start()[0]

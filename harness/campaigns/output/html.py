@@ -13,7 +13,6 @@ from splitbrain.harness.campaigns.fault_coverage import (
 )
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
 from splitbrain.harness.campaigns.history.records import name_combinations
-from splitbrain.harness.campaigns.history.states import count_failed
 from splitbrain.harness.campaigns.history.trends import Trend, trace_failure_rate, trace_speed
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
@@ -62,7 +61,6 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
         has_passes=any(tally.outcomes[Outcome.PASS] for tally in tallies),
         trend_of_night=_trace_largest_combination(nights),
         speed_trends={each.entry.page: trace_speed(record, nights) for each, record in compared},
-        count_failed=count_failed,
         name_failure_page=partial(name_failure_page, report.metadata.campaign),
         coverage=coverage,
         role_tables=tabulate_node_fault_coverage_by_store(report.results),

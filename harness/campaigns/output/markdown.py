@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
-from splitbrain.harness.campaigns.history.states import FailureState, count_failed
+from splitbrain.harness.campaigns.history.states import FailureState
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
@@ -54,7 +54,6 @@ def render_markdown_summary(report: CampaignReport, night: NightOverview) -> str
         caveats=summarize_caveats_by_store(report),
         coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
         role_tables=tabulate_node_fault_coverage_by_store(report.results),
-        count_failed=count_failed,
         name_failure_page=partial(name_failure_page, report.metadata.campaign),
         find_report=lambda group: find_report_links(report.folder.parent, group, report.folder).get("Report"),
         outcomes=list(Outcome),

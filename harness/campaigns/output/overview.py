@@ -110,7 +110,7 @@ def _choose_lead(
     failed = [each for each in comparisons if each.entry.comparison.outcome == Outcome.VIOLATION]
     undecided = [each for each in comparisons if each.entry.comparison.outcome != Outcome.PASS and not failing]
     for each in sorted(failed, key=lambda each: each.entry.comparison.is_slowdown) or undecided:
-        since = each.bisection.describe() if each.bisection else ""
+        since = each.bisection.summarize() if each.bisection else ""
         return Lead(each.entry.headline, since, suggest_steps_of_bisection(each.bisection), comparison=each)
     if failing:
         return _lead_with_failure(report.folder, failing)

@@ -22,8 +22,10 @@ from tests.support.harness.fake_campaign import (
     INFRASTRUCTURE_PROBLEM,
     STALE_FOLLOWER_READ,
     VIOLATION_BY_BUG,
+    FakeRunner,
     expand_to_cells,
     make_result_with_findings,
+    run_fake_campaign,
 )
 from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, COMMIT_C, play_night
 from tests.support.source_tree import ROOT
@@ -88,6 +90,36 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
     list_or_mark_campaign_failures(results=str(tmp_path / "results"))
     for text in (page, summary, capsys.readouterr().out):
         assert "began with one commit" in text
+
+
+@pytest.mark.parametrize("probability, since", [(0.94, f"Probably since {COMMIT_B[:12]}"), (0.5, "Its commit is not")])
+def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(tmp_path, probability, since):
+    report = play_night(tmp_path, COMMIT_C, 3)
+    suspects = (Suspect(COMMIT_B, SUBJECT, probability), Suspect(COMMIT_C, "Another change", 1 - probability))
+    bisection = trace_to(report, "stale-read/follower", COMMIT_B, BisectionState.UNFINISHED)
+    write_bisections(report.folder, [replace(bisection, suspects=suspects, reason="the next night goes on")])
+    write_campaign_outputs(report)
+    (failure_page,) = tmp_path.glob("results/nightly+failures/*.html")
+    for page in (read_first_screen(report), failure_page.read_text()):
+        banner, _, rest = page.partition("</header>")
+        assert since in banner
+        assert "Another change" not in banner
+        assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night goes on", rest)
+    assert "Another change" in (report.folder / "summary.md").read_text()
+
+
+@pytest.mark.parametrize(
+    "failing, count",
+    [
+        (["kill"], "2 of 2 runs (kill)<"),
+        (["kill", "pause"], "4 of 4 runs (2 of 3 combinations)<"),
+        (["kill", "pause", "partition"], "6 of 6 runs<"),
+    ],
+)
+def test_count_of_a_failure_says_which_runs_it_is_of(tmp_path, failing, count):
+    runner = FakeRunner(lambda plan: [STALE_FOLLOWER_READ] if plan.faults[0] in failing else None)
+    campaign = Campaign("nightly", (Matrix(seeds="1..2", faults=("kill", "pause", "partition")),))
+    assert count in read_first_screen(run_fake_campaign(tmp_path, runner, campaign))
 
 
 def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
