@@ -22,7 +22,6 @@ from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
-from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import interrupt_after
@@ -76,9 +75,9 @@ class NightBisections:
         """Returns the time for one answer, if the night is red anyway. Further runs would mostly repeat its failure."""
         sightings: Counter[str] = Counter()
         for bucket in results.buckets.values():
-            if bucket.status != GroupStatus.KNOWN:
-                sightings[bucket.signature] += bucket.runs
-        urgent = (each for each in self._open_subjects if sightings[each.bisection.signature] >= MIN_SIGHTINGS)
+            sightings[bucket.signature] += bucket.runs
+        red = (each for each in self._open_subjects if each.fails_night)
+        urgent = (each for each in red if sightings[each.bisection.signature] >= MIN_SIGHTINGS)
         return min((ANSWER_RUNS * _estimate_run_seconds(results, each) for each in urgent), default=0.0)
 
     def run_all(self, report: CampaignReport, seconds: float, spare_seconds: float) -> None:

@@ -63,6 +63,7 @@ class Subject(NamedTuple):
     bisection: Bisection
     cell: int
     reproducers: Mapping[str, StoredReproducer] = {}  # with the path of each run or scenario
+    fails_night: bool = False
 
 
 class SubjectFinder:
@@ -84,7 +85,7 @@ class SubjectFinder:
             buckets = self._list_buckets(results, failure)
             subject = self._find_failure_subject(failure, buckets, known)
             if subject and not any(each.bisection == subject.bisection for each in subjects):
-                subjects.append(self._add_reproducers(subject, results))
+                subjects.append(self._add_reproducers(subject._replace(fails_night=failure.state.fails_night), results))
         subjects += [each for each, folder in self._slowdowns if folder == self._folder or each.bisection.is_open]
         cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)
         for index, comparison in zip(cells, comparisons, strict=False):

@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect, describe_suspects
 from splitbrain.harness.campaigns.bisection.record import Bisection
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.commits import CommitRange
@@ -231,7 +231,11 @@ def list_events(life: Life) -> Iterator[str]:
         period = failure.period
         nights = f" in {period.night_count} nights" if period.night_count > 1 else ""
         yield f"{failure.describe_start()[0]}, and in {count_failed(period.runs_during)}{nights}"
-        yield from (each.bisection.describe() for each in period.bisections if has_result(each.bisection))
+        for bisection in (each.bisection for each in period.bisections if has_result(each.bisection)):
+            if period.is_gone and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
+                yield f"its bisection stopped when it was gone: {describe_suspects(bisection.suspects)}"
+            else:
+                yield bisection.describe()
         if not life.is_seen_tonight(period):
             yield failure.describe_end()
 

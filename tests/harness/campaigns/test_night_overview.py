@@ -106,6 +106,9 @@ def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(
         assert "Another change" not in banner
         assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night goes on", rest)
     assert "Another change" in (report.folder / "summary.md").read_text()
+    play_night(tmp_path, COMMIT_A, runs=12)
+    assert re.search("Its bisection stopped when it was gone: .*Another change", failure_page.read_text())
+    assert "the next night goes on" not in failure_page.read_text()
 
 
 @pytest.mark.parametrize(

@@ -270,6 +270,9 @@ def test_risen_failure_is_bisected_with_fresh_seeds(project, monkeypatch):
     bisections = project.play(12, 6)
     assert (bisections[0].status, project.find_culprit(bisections)) == (GroupStatus.RISEN, 6)
     assert set(project.bisected) == {"fresh"}
+    shutil.rmtree(project.report.folder)
+    project.play(12, 60, time="60m", matrix=Matrix(seeds="fresh"))
+    assert project.report.results.run_count == 15, "a rise is as urgent as a new failure"
 
 
 def test_bug_that_the_good_end_has_too_is_older(project):
@@ -289,7 +292,7 @@ def test_fresh_seeds_take_over_if_replays_do_not_fail(project):
 def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project):
     project.play(0)
     (first,) = project.play(12, 4, time="9m")
-    assert (first.state, first.culprit, first.runs) == (UNFINISHED, None, 3)
+    assert (first.state, first.culprit, first.runs) == (UNFINISHED, None, 6)
     assert f"{project.commits[0][:12]}..{project.commits[12][:12]}" in first.describe()
     assert f"{len(first.suspects)} commits are left: {first.suspects[0].label}, " in first.describe()
     assert Path(shlex.split(first.command)[-1]).is_file()
@@ -530,12 +533,13 @@ def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, 
 
 @pytest.mark.parametrize(
     "time, least, is_known, runs",
-    [("60m", 1, False, 15), ("60m", 26, False, 26), ("60m", 1, True, 59), ("4h", 1, False, 160)],
+    [("60m", 1, False, 15), ("60m", 26, False, 26), ("60m", 1, True, 40), ("4h", 1, False, 160)],
     ids=["short", "least comes first", "known", "long"],
 )
 def test_short_red_night_leaves_time_for_an_answer(project, time, least, is_known, runs):
     project.play(0)
     if is_known:
+        assert project.play(12, 4, time="9m")[0].is_open
         project.mark("known")
     bisections = project.play(12, 3, time=time, matrix=Matrix(seeds="fresh", least=least))
     assert project.report.results.run_count == runs
@@ -546,7 +550,7 @@ def test_short_red_night_leaves_time_for_an_answer(project, time, least, is_know
 def test_first_bisection_leaves_no_time_for_experiments(project, monkeypatch):
     monkeypatch.setattr(campaign_module, "compute_reserved_seconds", lambda *_: 600)
     project.play(0)
-    assert project.play(12, 4, time="12m")[0].runs == 6
+    assert project.play(12, 4, time="12m")[0].runs == 9
 
 
 def test_bisections_leave_time_for_experiments_once_a_commit_is_named(project, monkeypatch):
