@@ -228,7 +228,8 @@ def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Seq
     """Returns the group with all that depends on the marks."""
     entries = dict.fromkeys(entry for sighting in group.sightings for entry in sighting.find_entries(known))
     notes = (entry.note for entry in entries)
-    rises = list(find_rises(entries, samples))
+    forms = {sighting.failure.signature for sighting in group.sightings}
+    rises = [rise for rise in find_rises(entries, samples) if rise.signatures & forms]
     status, is_unexplained = judge_sightings(known, group.sightings), are_unexplained(known, group.sightings)
     if rises and status == GroupStatus.KNOWN:
         status, is_unexplained = GroupStatus.RISEN, all(rise.is_unexplained for rise in rises)

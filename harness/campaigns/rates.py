@@ -89,6 +89,7 @@ class Rise(NamedTuple):
     usual: UsualRate
     now: UsualRate
     is_unexplained: bool  # whether it takes unexplained failures to show the rise
+    signatures: frozenset[str]  # the forms of the failure that make up the rise
 
     def describe(self) -> str:
         usual = f"{self.usual.failed:,} of {self.usual.runs:,}"
@@ -112,7 +113,7 @@ def find_rises(known: Iterable[KnownFailure], samples: Sequence[Sample]) -> Iter
         for sample in _select_samples(entry, samples):
             for usual, now in _list_rises(entry, sample):
                 is_proven = any(rate == usual for rate, _ in _list_rises(entry, _drop_unexplained(sample)))
-                yield Rise(entry, usual, now, is_unexplained=not is_proven)
+                yield Rise(entry, usual, now, not is_proven, _find_risen_forms(entry, sample, usual))
 
 
 def update_rates(
@@ -158,6 +159,15 @@ def _list_rises(entry: KnownFailure, sample: Sample) -> list[tuple[UsualRate, Us
         highest = max(rates, key=lambda rate: rate.failed / max(1, rate.runs))
         pairs.append((highest, replace(unrated.make_rate(), without=highest.needs)))
     return [(usual, now) for usual, now in pairs if now and _has_risen(usual, now)]
+
+
+def _find_risen_forms(entry: KnownFailure, sample: Sample, usual: UsualRate) -> frozenset[str]:
+    """A mark covers related forms. Those count that exceed its usual rate by themselves, or else all that came."""
+    counts: Counter[str] = Counter()
+    for run, count in sample.runs:
+        counts.update({each.failure.signature: count for each in run.sightings if each.find_entries([entry])})
+    runs = sum(count for _, count in sample.runs)
+    return frozenset([name for name, count in counts.items() if count * usual.runs > usual.failed * runs] or counts)
 
 
 def _find_usual_rates(entry: KnownFailure, sample: Sample) -> list[UsualRate]:

@@ -11,15 +11,16 @@ differ in it. The length of a run is no part of the name, since `rates.py` allow
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE
+from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
-from splitbrain.harness.campaigns.rates import JudgedRun, Sample
+from splitbrain.harness.campaigns.rates import JudgedRun, Sample, find_rises
 from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
@@ -33,6 +34,15 @@ class _StoredSamples(msgspec.Struct):
 
 
 def collect_samples(results: CampaignResults) -> list[Sample]:
+    return [sample for sample, _ in _pair_samples_with_cells(results)]
+
+
+def list_risen_cells(results: CampaignResults, mark: KnownFailure) -> list[int]:
+    pairs = _pair_samples_with_cells(results)
+    return [index for sample, indexes in pairs if any(find_rises([mark], [sample])) for index in indexes]
+
+
+def _pair_samples_with_cells(results: CampaignResults) -> Iterator[tuple[Sample, list[int]]]:
     """Regressions, scenarios and planted bugs are left out, since they were chosen for failing."""
     plans = {
         index: cell.plan
@@ -43,13 +53,11 @@ def collect_samples(results: CampaignResults) -> list[Sample]:
     for index, plan in plans.items():
         peers = [other for other in plans.values() if other.system == plan.system]
         cells_by_setup.setdefault(_name_setup(plan, peers), []).append(index)
-    samples = []
     for setup, indexes in cells_by_setup.items():
         tallies = [results.tallies[index] for index in indexes]
         if runs := sum((tally.judged_runs for tally in tallies), Counter[JudgedRun]()):
             seconds = round(sum(tally.load_seconds for tally in tallies) / runs.total())
-            samples.append(Sample(results.targets[indexes[0]], setup, max(1, seconds), [*runs.items()]))
-    return samples
+            yield Sample(results.targets[indexes[0]], setup, max(1, seconds), [*runs.items()]), indexes
 
 
 def read_samples(folder: Path) -> list[Sample]:

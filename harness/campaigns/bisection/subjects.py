@@ -44,6 +44,7 @@ from splitbrain.harness.campaigns.history.tonight import derive_lives_until, ske
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.samples import list_risen_cells
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
 from splitbrain.harness.cluster import ClusterError
@@ -168,6 +169,9 @@ class SubjectFinder:
             if bucket.signature in group.all_signatures and self._combinations[bucket.cell] in combinations
             if (bucket.status == GroupStatus.KNOWN) == (failure.state is State.RISEN)
         ]
+        if failure.state is State.RISEN and failure.period.mark:  # Elsewhere, runs would lead to the known bug.
+            risen_cells = list_risen_cells(results, failure.period.mark)
+            buckets = [bucket for bucket in buckets if bucket.cell in risen_cells] or buckets
         return sorted(
             buckets,
             key=lambda each: (

@@ -305,7 +305,7 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
     kept.rename(results)
     bisections = project.play(13, matrix=Matrix(seeds="1..2"))
     assert project.find_culprit(bisections) == 6
-    assert bisections[0].runs == 3 + len(project.bisected)
+    assert bisections[0].runs == 6 + len(project.bisected)
     assert project.report.outcome == Outcome.PASS
     assert project.play(14, matrix=Matrix(seeds="1")) == []
 
