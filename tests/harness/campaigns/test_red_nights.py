@@ -94,6 +94,16 @@ def test_runs_of_twice_the_length_can_still_show_a_rise(tmp_path, failed, outcom
     assert run_night(tmp_path, [STALE] * failed, 60, time=60).outcome == outcome
 
 
+@pytest.mark.parametrize("restarted, risen", [(38, {"restarted"}), (20, {"restarted", "follower"})])
+def test_only_the_forms_that_make_up_a_rise_have_risen(tmp_path, restarted, risen):
+    run_night(tmp_path, [STALE] * 3)
+    mark(tmp_path)
+    report = run_night(tmp_path, [replace(STALE, part="restarted")] * restarted + [STALE] * (40 - restarted))
+    groups = campaign_outcome.summarize_failure_groups(report)
+    assert (report.outcome, len(groups)) == ("violation", 2)
+    assert {each.signature.partition("/")[2] for each in groups if each.status == "risen"} == risen
+
+
 def test_avoidance_hides_no_rise(tmp_path):
     run_night(tmp_path, [STALE])
     mark(tmp_path)

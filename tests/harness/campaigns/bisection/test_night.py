@@ -275,6 +275,18 @@ def test_risen_failure_is_bisected_with_fresh_seeds(project, monkeypatch):
     assert project.report.results.run_count == 15, "a rise is as urgent as a new failure"
 
 
+def test_rise_is_bisected_in_the_combination_that_has_it(project, monkeypatch):
+    matrix = Matrix(seeds="1..6", faults=("partition", "kill"))
+    project.mark("known")
+    project.play(0, matrix=matrix)
+    partitions, kills = (each.setup for each in collect_samples(project.report.results))
+    rates = UsualRate(partitions, 100, 100, 30), UsualRate(kills, 1, 100, 30)
+    marks = (replace(project.report.known[0], rates=rates),)
+    monkeypatch.setattr(job_dispatcher, "read_known_failures", lambda _: marks)
+    (bisection,) = project.play(12, 12, matrix=matrix)
+    assert (bisection.status, bisection.combination.split(", ")[-1]) == (GroupStatus.RISEN, "kill")
+
+
 def test_bug_that_the_good_end_has_too_is_older(project):
     project.play(8)
     (bisection,) = project.play(12, 4)
