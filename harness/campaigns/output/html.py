@@ -13,7 +13,7 @@ from splitbrain.harness.campaigns.fault_coverage import (
 )
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
 from splitbrain.harness.campaigns.history.records import name_combinations
-from splitbrain.harness.campaigns.history.trends import Trend, trace_failure_rate, trace_speed
+from splitbrain.harness.campaigns.history.trends import Trend, trace_failure_rate, trace_life, trace_speed
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
 from splitbrain.harness.campaigns.output.markdown import (
@@ -59,7 +59,7 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
         pauses=describe_pauses(report),
         caveats=summarize_caveats_by_store(report),
         has_passes=any(tally.outcomes[Outcome.PASS] for tally in tallies),
-        trend_of_night=_trace_largest_combination(nights),
+        trend_of_night=_choose_trend(night, nights),
         speed_trends={each.entry.page: trace_speed(record, nights) for each, record in compared},
         name_failure_page=partial(name_failure_page, report.metadata.campaign),
         coverage=coverage,
@@ -68,7 +68,10 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
     )
 
 
-def _trace_largest_combination(nights: Sequence[CampaignSummary]) -> Trend | None:
+def _choose_trend(night: NightOverview, nights: Sequence[CampaignSummary]) -> Trend | None:
+    """Beside a headline about one failure, the counts of all failures would seem to contradict it."""
+    if night.lead.failure:
+        return next(iter(trace_life(night.lead.failure.life)), None)
     largest = max(nights[0].combinations, key=lambda runs: runs.judged, default=None)
     trend = largest and trace_failure_rate(largest.combination, nights)
     return trend if trend and len(trend.bars) > 1 else None

@@ -125,6 +125,14 @@ def test_count_of_a_failure_says_which_runs_it_is_of(tmp_path, failing, count):
     assert count in read_first_screen(run_fake_campaign(tmp_path, runner, campaign))
 
 
+def test_chart_beside_a_gone_failure_counts_only_that_one(tmp_path):
+    play_night(tmp_path, COMMIT_A, [STALE_FOLLOWER_READ] * 4 + THREE_FAILURES[1:2])
+    screen = read_first_screen(play_night(tmp_path, COMMIT_B, runs=6))
+    assert "it was in 4 of 6 runs" in screen
+    assert re.findall(r'class="figure".*>(\d+) of 6', screen) == ["4", "0"]
+    assert "Mark the failure as fixed" in screen
+
+
 def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
     report = play_night(tmp_path, COMMIT_A, 1)
     assert 'class="picture"' not in read_first_screen(report)
