@@ -90,11 +90,13 @@ class Rise(NamedTuple):
     now: UsualRate
     is_unexplained: bool  # whether it takes unexplained failures to show the rise
     signatures: frozenset[str]  # the forms of the failure that make up the rise
+    has_several_forms: bool  # which `now` counts together
 
     def describe(self) -> str:
         usual = f"{self.usual.failed:,} of {self.usual.runs:,}"
         counts = f"{describe_counts(self.now)}, but {usual} when marked ({self.now.setup})"
-        return f"it has become more frequent{describe_strays(self.now)}: {counts}"
+        forms = "together with the related forms that its mark covers, " if self.has_several_forms else ""
+        return f"{forms}it has become more frequent{describe_strays(self.now)}: {counts}"
 
 
 def describe_counts(rate: UsualRate) -> str:
@@ -113,7 +115,8 @@ def find_rises(known: Iterable[KnownFailure], samples: Sequence[Sample]) -> Iter
         for sample in _select_samples(entry, samples):
             for usual, now in _list_rises(entry, sample):
                 is_proven = any(rate == usual for rate, _ in _list_rises(entry, _drop_unexplained(sample)))
-                yield Rise(entry, usual, now, not is_proven, _find_risen_forms(entry, sample, usual))
+                forms = _count_forms(entry, sample)
+                yield Rise(entry, usual, now, not is_proven, _select_risen_forms(forms, sample, usual), len(forms) > 1)
 
 
 def update_rates(
@@ -161,13 +164,17 @@ def _list_rises(entry: KnownFailure, sample: Sample) -> list[tuple[UsualRate, Us
     return [(usual, now) for usual, now in pairs if now and _has_risen(usual, now)]
 
 
-def _find_risen_forms(entry: KnownFailure, sample: Sample, usual: UsualRate) -> frozenset[str]:
-    """A mark covers related forms. Those count that exceed its usual rate by themselves, or else all that came."""
+def _count_forms(entry: KnownFailure, sample: Sample) -> Counter[str]:
     counts: Counter[str] = Counter()
     for run, count in sample.runs:
         counts.update({each.failure.signature: count for each in run.sightings if each.find_entries([entry])})
+    return counts
+
+
+def _select_risen_forms(forms: Counter[str], sample: Sample, usual: UsualRate) -> frozenset[str]:
+    """A mark covers related forms. Those count that exceed its usual rate by themselves, or else all that came."""
     runs = sum(count for _, count in sample.runs)
-    return frozenset([name for name, count in counts.items() if count * usual.runs > usual.failed * runs] or counts)
+    return frozenset([name for name, count in forms.items() if count * usual.runs > usual.failed * runs] or forms)
 
 
 def _find_usual_rates(entry: KnownFailure, sample: Sample) -> list[UsualRate]:

@@ -163,8 +163,9 @@ def _render_code_spans(text: str) -> Markup:
 
 
 def _format_as_sentence(text: str) -> str:
-    """Takes one of our own lines, which begin with a word, and never with a user's name or value."""
-    return f"{text[:1].upper()}{text[1:]}."
+    """Takes one of our own lines, which begin with a word or a commit, and never with a user's name or value."""
+    is_commit = re.match(r"[0-9a-f]{12} ", text)
+    return f"{text}." if is_commit else f"{text[:1].upper()}{text[1:]}."
 
 
 def _format_timestamp(at_ns: int | None) -> str:

@@ -197,7 +197,9 @@ class FailureState(NamedTuple):
         later = list(period.select(period.last.number, period.end_before, period.combinations))
         if any(each.able for each in later):
             return f"{last_seen}; not in {_count_able(later)} since, but those were of a build that has it"
-        return f"{last_seen}; {'the runs since have avoided it' if later else 'its combination has not run since'}"
+        if later:
+            return f"{last_seen}; the runs since have avoided it, or another failure may have hidden it"
+        return f"{last_seen}; its combination has not run since"
 
     @property
     def _first_builds(self) -> list[BuildIdentity]:

@@ -125,6 +125,14 @@ def test_count_of_a_failure_says_which_runs_it_is_of(tmp_path, failing, count):
     assert count in read_first_screen(run_fake_campaign(tmp_path, runner, campaign))
 
 
+def test_sentence_that_begins_with_a_commit_keeps_its_case(tmp_path):
+    report = play_night(tmp_path, COMMIT_C, 3)
+    found = trace_to(report, "stale-read/follower", "ab" * 20)
+    write_bisections(report.folder, [replace(found, answer=replace(found.answer, is_rise=True))])
+    write_campaign_outputs(report)
+    assert f'"since">{"ab" * 6} (' in read_first_screen(report)
+
+
 def test_chart_beside_a_gone_failure_counts_only_that_one(tmp_path):
     play_night(tmp_path, COMMIT_A, [STALE_FOLLOWER_READ] * 4 + THREE_FAILURES[1:2])
     screen = read_first_screen(play_night(tmp_path, COMMIT_B, runs=6))

@@ -102,6 +102,7 @@ def test_only_the_forms_that_make_up_a_rise_have_risen(tmp_path, restarted, rise
     groups = campaign_outcome.summarize_failure_groups(report)
     assert (report.outcome, len(groups)) == ("violation", 2)
     assert {each.signature.partition("/")[2] for each in groups if each.status == "risen"} == risen
+    assert report.rises[0].describe().startswith("together with the related forms")
 
 
 def test_avoidance_hides_no_rise(tmp_path):
