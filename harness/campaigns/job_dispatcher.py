@@ -170,8 +170,8 @@ class JobDispatcher:
             wanted_seconds = reserved + self._bisections.estimate_seconds(results, self._marks)
             reserved = max(reserved, min(wanted_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds))
             urgent_seconds = self._bisections.estimate_urgent_seconds(results)
-        comparison_seconds = COMPARISON_SECONDS * sum(bool(cell.against) for cell in self._metadata.cells)
-        comparison_seconds = min(comparison_seconds, MAX_FINAL_STEPS_SHARE * budget_seconds)
+        comparison_count = sum(bool(cell.against) for cell in self._metadata.cells)
+        comparison_seconds = min(COMPARISON_SECONDS * comparison_count, MAX_FINAL_STEPS_SHARE * budget_seconds)
         urgent_seconds = min(urgent_seconds + comparison_seconds, MAX_URGENT_SHARE * budget_seconds)
         reserved = max(reserved + comparison_seconds, urgent_seconds)
         return bool(
