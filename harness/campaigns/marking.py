@@ -21,7 +21,7 @@ from splitbrain.harness.adapters.declarations.varied_settings import extract_opt
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
-from splitbrain.harness.campaigns.rates import Sample, update_rates
+from splitbrain.harness.campaigns.rates import Sample, find_rises, update_rates
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.earlier_formats import MarkFormat, choose_mark_format
@@ -43,7 +43,7 @@ class Marker:
         self._next_position = len(known)
         self._nights = nights
         self._note = note
-        self._named: set[int] = set()
+        self._named: dict[int, set[str]] = {}  # the forms whose ids the user gave, by the position of their entry
         self._targets = targets
 
     @property
@@ -52,7 +52,7 @@ class Marker:
 
     def mark_group(self, group: GroupSummary, status: TriageStatus, *, is_named: bool) -> None:
         """`is_named` says that the user gave the group's id, which alone may limit an unconditional entry."""
-        known = list(self.entries.values())
+        known, forms = list(self.entries.values()), {each.failure.signature for each in group.sightings}
         sightings = [replace(each, failure=each.find_marked_failure(known)) for each in group.sightings]
         group = replace(group, sightings=sightings)
         withdrawn = self._withdraw_opposite_marks(group, status)
@@ -68,7 +68,7 @@ class Marker:
                 continue
             entry = self.entries[position]
             if is_named:
-                self._named.add(position)
+                self._named.setdefault(position, set()).update(forms)
             if is_named and entry.is_unconditional:
                 entry = _limit_to_fixed_settings(entry, sightings)
             for name in sorted(extract_option_names(entry.settings)):
@@ -106,7 +106,10 @@ class Marker:
             needs = entry.conditions if entry.faults else learn_from_nights(entry.signatures, self._nights).conditions
             fixed = extract_option_names([setting for each in samples for setting in each.target.settings])
             needs, covered = (_omit_settings(each, fixed) for each in (needs, entry.conditions))
-            rates = update_rates(entry, samples, needs, covered, accepts_rise=position in self._named)
+            named = self._named.get(position)
+            risen = {name for rise in find_rises([entry], samples) for name in rise.signatures}
+            accepts_rise = named is not None and (not risen or bool(risen & named))
+            rates = update_rates(entry, samples, needs, covered, accepts_rise=accepts_rise)
             self.entries[position] = replace(entry, rates=rates)
 
     def _is_transient(self, name: str, entry: KnownFailure, sightings: Sequence[TargetSighting]) -> bool:

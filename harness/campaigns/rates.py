@@ -172,9 +172,9 @@ def _count_forms(entry: KnownFailure, sample: Sample) -> Counter[str]:
 
 
 def _select_risen_forms(forms: Counter[str], sample: Sample, usual: UsualRate) -> frozenset[str]:
-    """A mark covers related forms. Those count that exceed its usual rate by themselves, or else all that came."""
-    runs = sum(count for _, count in sample.runs)
-    return frozenset([name for name, count in forms.items() if count * usual.runs > usual.failed * runs] or forms)
+    """A mark covers related forms. Those count that would be a rise by themselves, or else all that came."""
+    limit = RISE_FACTOR * usual.failed * sum(count for _, count in sample.runs)
+    return frozenset([name for name, count in forms.items() if count * usual.runs > limit] or forms)
 
 
 def _find_usual_rates(entry: KnownFailure, sample: Sample) -> list[UsualRate]:

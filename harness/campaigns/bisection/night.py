@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import Counter
 from collections.abc import Hashable, Sequence
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.night_search import UNFINISHED_REASON, HasTime, NightSearch
 from splitbrain.harness.campaigns.bisection.record import write_bisections
-from splitbrain.harness.campaigns.bisection.subjects import Subject, SubjectFinder
+from splitbrain.harness.campaigns.bisection.subjects import URGENT_SIGHTINGS, Subject, SubjectFinder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
@@ -31,7 +30,6 @@ logger = logging.getLogger("splitbrain")
 # A long night does not reserve its whole third, which a quick answer would waste.
 RESERVED_RUNS = 200  # enough for a failure in a tenth of the runs
 ANSWER_RUNS = 60  # enough for a frequent failure; a suspect's parent alone must pass 22
-MIN_SIGHTINGS = 3  # Then a failure is frequent enough for an answer, and has a rate.
 MIN_RESERVED_SECONDS = 600.0  # Revisions must be built, however short the runs are.
 SLOWDOWN_SECONDS = 1_200.0
 OVERTIME_SECONDS = 600.0  # Then a build or a run is taken to hang.
@@ -73,12 +71,9 @@ class NightBisections:
 
     def estimate_urgent_seconds(self, results: CampaignResults) -> float:
         """Returns the time for one answer, if the night is red anyway. Further runs would mostly repeat its failure."""
-        sightings: Counter[str] = Counter()
-        for bucket in results.buckets.values():
-            sightings[bucket.signature] += bucket.runs
-        red = (each for each in self._open_subjects if each.fails_night)
-        urgent = (each for each in red if sightings[each.bisection.signature] >= MIN_SIGHTINGS)
-        return min((ANSWER_RUNS * _estimate_run_seconds(results, each) for each in urgent), default=0.0)
+        run_seconds = [_estimate_run_seconds(results, each) for each in self._open_subjects if each.is_urgent]
+        jobs = sum(tally.wall_seconds for tally in results.tallies) / max(1.0, results.elapsed_seconds)
+        return ANSWER_RUNS * max(run_seconds, default=0.0) / max(1.0, jobs)
 
     def run_all(self, report: CampaignReport, seconds: float, spare_seconds: float) -> None:
         """Leaves `spare_seconds` of that time once it has found a failure's commit. Ctrl-C stops only this."""
@@ -107,7 +102,8 @@ class NightBisections:
 
     def _update_subjects(self, results: CampaignResults, known: Sequence[KnownFailure]) -> None:
         """Clean runs can show that a failure is gone, so it looks again whenever their number has doubled."""
-        keys = results.run_count.bit_length(), frozenset((key, each.status) for key, each in results.buckets.items())
+        buckets = ((key, each.status, min(each.runs, URGENT_SIGHTINGS)) for key, each in results.buckets.items())
+        keys = results.run_count.bit_length(), frozenset(buckets)
         if keys != self._trigger_keys:
             self._trigger_keys = keys
             self._open_subjects = [

@@ -56,6 +56,7 @@ SHALLOW_REASON = (
     "the clone is shallow; get the whole history with `git fetch --unshallow`, or `fetch-depth: 0` on GitHub"
 )
 WORKERS_REASON = "the runs are made by --workers, but a bisection would run the store on this machine"
+URGENT_SIGHTINGS = 3  # Then a failure is frequent enough for an answer, and has a rate.
 SHRUNK_SCENARIO = "shrunk scenario"
 NO_GOOD_BUILD_REASON = "no earlier night has run this combination on an earlier commit that was free of it"
 
@@ -64,7 +65,7 @@ class Subject(NamedTuple):
     bisection: Bisection
     cell: int
     reproducers: Mapping[str, StoredReproducer] = {}  # with the path of each run or scenario
-    fails_night: bool = False
+    is_urgent: bool = False
 
 
 class SubjectFinder:
@@ -78,7 +79,7 @@ class SubjectFinder:
     def find_subjects(
         self, results: CampaignResults, known: Sequence[KnownFailure], comparisons: Sequence[ComparedBuilds] = ()
     ) -> list[Subject]:
-        """Returns the most frequent first, since they take the fewest runs."""
+        """Returns slowdowns and urgent failures first, and then the most frequent, which take the fewest runs."""
         night = sketch_night(self._metadata, results, known)
         lives = derive_lives_until(self._folder, self._metadata.campaign, night, known)
         subjects: list[Subject] = []
@@ -86,7 +87,7 @@ class SubjectFinder:
             buckets = self._list_buckets(results, failure)
             subject = self._find_failure_subject(failure, buckets, known)
             if subject and not any(each.bisection == subject.bisection for each in subjects):
-                subjects.append(self._add_reproducers(subject._replace(fails_night=failure.state.fails_night), results))
+                subjects.append(self._add_reproducers(subject._replace(is_urgent=_is_urgent(failure)), results))
         subjects += [each for each, folder in self._slowdowns if folder == self._folder or each.bisection.is_open]
         cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)
         for index, comparison in zip(cells, comparisons, strict=False):
@@ -94,7 +95,9 @@ class SubjectFinder:
                 each.bisection.limit and each.bisection.combination == comparison.combination for each in subjects
             ):
                 subjects += filter(None, [self._find_slowdown_subject(index, comparison, night.combinations)])
-        return sorted(subjects, key=lambda subject: (not subject.bisection.limit, -subject.bisection.rate))
+        return sorted(
+            subjects, key=lambda subject: (not subject.bisection.limit, not subject.is_urgent, -subject.bisection.rate)
+        )
 
     def may_bisect_slowdown(self, cell: Cell) -> bool:
         is_limited = bool(cell.limit) and cell.against.startswith("git:")
@@ -187,9 +190,12 @@ class SubjectFinder:
     ) -> Subject | None:
         """Takes the first combination in which the failure can be bisected."""
         is_seen = failure.life.is_seen_tonight(failure.period)
-        if failure.state is State.GONE or (failure.is_marked_fixed and not is_seen):
+        if failure.is_over:
             return None
         stored = failure.period.find_bisection(is_rise=failure.state is State.RISEN)
+        if stored and failure.state is State.RISEN:  # The answer for an accepted rise says nothing about another.
+            has_risen = any(self._combinations[each.cell] == stored.bisection.combination for each in buckets)
+            stored = stored if has_risen else None
         if stored and (previous := self._carry_over(stored.bisection, self._folder.parent / stored.folder)):
             is_tonight = stored.folder == self._folder.name
             return previous if is_seen or is_tonight or previous.bisection.is_open else None
@@ -276,6 +282,12 @@ class SubjectFinder:
             if is_same and folder in last_night and parse_performance_limits(earlier.limit).items() & limits.items():
                 return subject
         return Subject(bisection, cell_index)
+
+
+def _is_urgent(failure: FailureState) -> bool:
+    """Whether it has just made the night red, whatever further runs show. Those could still refute a rise."""
+    is_news = failure.state in {State.NEW, State.BACK, State.BACK_AFTER_FIX} and not failure.group.is_unexplained
+    return is_news and sum(each.failed for each in failure.tonight) >= URGENT_SIGHTINGS
 
 
 def select_exceeded_limits(comparison: ComparedBuilds) -> dict[str, float]:

@@ -156,6 +156,11 @@ class Period:
 
     def find_bisection(self, *, is_rise: bool = False) -> StoredBisection | None:
         own = (each for each in self.bisections if (each.bisection.status == GroupStatus.RISEN) == is_rise)
+        if is_rise:  # One from before a night at the usual rate was about an earlier rise.
+            usual = (each.number for each in self.sightings if each.group and each.group.status != GroupStatus.RISEN)
+            last_usual = max(usual, default=-1)
+            folders = {each.night.folder for each in self.sightings if each.number > last_usual}
+            own = (each for each in own if each.folder in folders)
         return next(reversed(list(own)), None)
 
     def select(self, after: int, before: float, combinations: Iterable[str]) -> Iterator[NightRuns]:

@@ -74,6 +74,11 @@ class FailureState(NamedTuple):
         return State.BACK if period.is_return else State.NEW
 
     @property
+    def is_over(self) -> bool:
+        """Whether it is gone, or is marked as fixed and stays away. No bisection goes on then."""
+        return self.state is State.GONE or (self.is_marked_fixed and self.state is State.UNSEEN)
+
+    @property
     def label(self) -> str:
         return "Fixed" if self.state is State.GONE and self.is_marked_fixed else self.state
 
@@ -144,8 +149,9 @@ class FailureState(NamedTuple):
             return count_failed(tonight)
         if len(own) == 1:
             parts = tonight[0].combination.split(", ")
-            scope = ", ".join(part for part in parts if any(part not in other.split(", ") for other in others))
-            if 0 < len(scope) <= MAX_SCOPE_LENGTH:
+            lacking = [set(parts).difference(other.split(", ")) for other in others]
+            scope = ", ".join(part for part in parts if any(part in each for each in lacking))
+            if all(lacking) and len(scope) <= MAX_SCOPE_LENGTH:
                 return f"{count_failed(tonight)} ({scope})"
         return f"{count_failed(tonight)} ({len(own)} of {len(own | others)} combinations)"
 
@@ -234,8 +240,8 @@ def list_events(life: Life) -> Iterator[str]:
         nights = f" in {period.night_count} nights" if period.night_count > 1 else ""
         yield f"{failure.describe_start()[0]}, and in {count_failed(period.runs_during)}{nights}"
         for bisection in (each.bisection for each in period.bisections if has_result(each.bisection)):
-            if period.is_gone and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
-                yield f"its bisection stopped when it was gone: {describe_suspects(bisection.suspects)}"
+            if failure.is_over and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
+                yield f"its bisection has stopped: {describe_suspects(bisection.suspects)}"
             else:
                 yield bisection.describe()
         if not life.is_seen_tonight(period):

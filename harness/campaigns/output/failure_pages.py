@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.lives import Life
-from splitbrain.harness.campaigns.history.states import FailureState, State, count_failed, list_events, list_failures
+from splitbrain.harness.campaigns.history.states import FailureState, State, list_events, list_failures
 from splitbrain.harness.campaigns.history.trends import trace_life
 from splitbrain.harness.campaigns.output.examples import Step, find_report_links, read_overview, suggest_steps
 from splitbrain.harness.reports.templates import render_html_page
@@ -77,7 +77,6 @@ def _render_page(results: Path, folder: Path, campaign: str, failures: list[Fail
         story=reproducer.story if reproducer else (),
         trends=trace_life(life),
         events=list(list_events(life)),
-        count_failed=count_failed,
         last_night=night,
         latest_night=life.nights[-1],
     )

@@ -107,7 +107,7 @@ def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(
         assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night goes on", rest)
     assert "Another change" in (report.folder / "summary.md").read_text()
     play_night(tmp_path, COMMIT_A, runs=12)
-    assert re.search("Its bisection stopped when it was gone: .*Another change", failure_page.read_text())
+    assert re.search("Its bisection has stopped: .*Another change", failure_page.read_text())
     assert "the next night goes on" not in failure_page.read_text()
 
 
@@ -125,6 +125,13 @@ def test_count_of_a_failure_says_which_runs_it_is_of(tmp_path, failing, count):
     assert count in read_first_screen(run_fake_campaign(tmp_path, runner, campaign))
 
 
+def test_count_names_no_scope_that_other_runs_have_too(tmp_path):
+    runner = FakeRunner(lambda plan: [STALE_FOLLOWER_READ] if (plan.faults, plan.nodes) == (("kill",), 5) else None)
+    rows = Matrix(seeds="1..2", faults=("kill", "pause")), Matrix(seeds="1..2", faults=("kill",), nodes=3)
+    screen = read_first_screen(run_fake_campaign(tmp_path, runner, Campaign("nightly", rows)))
+    assert "2 of 2 runs (1 of 3 combinations)" in screen
+
+
 def test_sentence_that_begins_with_a_commit_keeps_its_case(tmp_path):
     report = play_night(tmp_path, COMMIT_C, 3)
     found = trace_to(report, "stale-read/follower", "ab" * 20)
@@ -138,7 +145,7 @@ def test_chart_beside_a_gone_failure_counts_only_that_one(tmp_path):
     screen = read_first_screen(play_night(tmp_path, COMMIT_B, runs=6))
     assert "it was in 4 of 6 runs" in screen
     assert re.findall(r'class="figure".*>(\d+) of 6', screen) == ["4", "0"]
-    assert "Mark the failure as fixed" in screen
+    assert "Mark the gone failure as fixed" in screen
 
 
 def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):

@@ -94,7 +94,7 @@ def test_runs_of_twice_the_length_can_still_show_a_rise(tmp_path, failed, outcom
     assert run_night(tmp_path, [STALE] * failed, 60, time=60).outcome == outcome
 
 
-@pytest.mark.parametrize("restarted, risen", [(38, {"restarted"}), (20, {"restarted", "follower"})])
+@pytest.mark.parametrize("restarted, risen", [(35, {"restarted"}), (20, {"restarted", "follower"})])
 def test_only_the_forms_that_make_up_a_rise_have_risen(tmp_path, restarted, risen):
     run_night(tmp_path, [STALE] * 3)
     mark(tmp_path)
@@ -103,6 +103,8 @@ def test_only_the_forms_that_make_up_a_rise_have_risen(tmp_path, restarted, rise
     assert (report.outcome, len(groups)) == ("violation", 2)
     assert {each.signature.partition("/")[2] for each in groups if each.status == "risen"} == risen
     assert report.rises[0].describe().startswith("together with the related forms")
+    follower = next(each.id for each in groups if each.signature.endswith("follower"))
+    assert mark(tmp_path, follower).rates[0].failed == (40 if "follower" in risen else 3)
 
 
 def test_avoidance_hides_no_rise(tmp_path):

@@ -271,8 +271,8 @@ def test_risen_failure_is_bisected_with_fresh_seeds(project, monkeypatch):
     assert (bisections[0].status, project.find_culprit(bisections)) == (GroupStatus.RISEN, 6)
     assert set(project.bisected) == {"fresh"}
     shutil.rmtree(project.report.folder)
-    project.play(12, 60, time="60m", matrix=Matrix(seeds="fresh"))
-    assert project.report.results.run_count == 15, "a rise is as urgent as a new failure"
+    project.play(12, 4, time="60m", matrix=Matrix(seeds="fresh"))
+    assert project.report.outcome == Outcome.PASS, "an early cluster must not end the runs that would refute a rise"
 
 
 def test_rise_is_bisected_in_the_combination_that_has_it(project, monkeypatch):
@@ -285,6 +285,25 @@ def test_rise_is_bisected_in_the_combination_that_has_it(project, monkeypatch):
     monkeypatch.setattr(job_dispatcher, "read_known_failures", lambda _: marks)
     (bisection,) = project.play(12, 12, matrix=matrix)
     assert (bisection.status, bisection.combination.split(", ")[-1]) == (GroupStatus.RISEN, "kill")
+
+
+def test_second_rise_does_not_inherit_the_commit_of_the_first(project, monkeypatch):
+    matrix = Matrix(seeds="1..40")
+    project.mark("known")
+    project.play(0, matrix=matrix)
+    setup, mark = collect_samples(project.report.results)[0].setup, project.report.known[0]
+    usual = SimpleNamespace(failed=1)
+    monkeypatch.setattr(
+        job_dispatcher,
+        "read_known_failures",
+        lambda _: (replace(mark, rates=(UsualRate(setup, usual.failed, 100, 30),)),),
+    )
+    assert project.find_culprit(project.play(8, 10, time="4h", matrix=matrix)) == 6
+    usual.failed = 20
+    project.play(9, 8, time="4h", matrix=matrix)
+    assert project.report.outcome == Outcome.PASS
+    project.first_bad = 11
+    assert project.find_culprit(project.play(12, 40, time="4h", matrix=matrix)) == 11
 
 
 def test_bug_that_the_good_end_has_too_is_older(project):
@@ -557,6 +576,13 @@ def test_short_red_night_leaves_time_for_an_answer(project, time, least, is_know
     assert project.report.results.run_count == runs
     if runs == 15:
         assert project.find_culprit(bisections) == 6
+
+
+def test_failure_that_is_still_there_does_not_shorten_every_night(project):
+    project.play(0)
+    assert project.play(12, 4, time="9m")[0].is_open
+    project.play(12, 3, time="60m", matrix=Matrix(seeds="fresh"))
+    assert project.report.results.run_count == 40
 
 
 def test_first_bisection_leaves_no_time_for_experiments(project, monkeypatch):
