@@ -287,6 +287,7 @@ def test_rise_is_bisected_in_the_combination_that_has_it(project, monkeypatch):
     assert (bisection.status, bisection.combination.split(", ")[-1]) == (GroupStatus.RISEN, "kill")
 
 
+@pytest.mark.slow
 def test_second_rise_does_not_inherit_the_commit_of_the_first(project, monkeypatch):
     matrix = Matrix(seeds="1..40")
     project.mark("known")
