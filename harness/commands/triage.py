@@ -129,9 +129,8 @@ def list_or_mark_campaign_failures(
     bisections = read_bisections(folder)
     lives = derive_lives_until(folder, outline.campaign, replace(summary, groups=groups), known)
     failures = [each for each in list_failures(lives.values()) if each.is_news]
-    if marker.has_changes or not all(
-        (folder.parent / name_failure_page(outline.campaign, key)).exists() for key in lives
-    ):
+    pages = [folder.parent / name_failure_page(outline.campaign, key) for key in lives]
+    if marker.has_changes or any(_is_outdated(page, known_file) for page in pages):
         _update_pages(folder, outline.campaign, lives, known)
     mark_lines = list(_describe_marks(marker, nights))
     if json:
@@ -169,6 +168,11 @@ def _print_next_steps(groups: Sequence[GroupSummary], folder: Path, marker: Mark
         print_plain(f"{known_file} has these marks already, and is unchanged")
     elif new_groups:
         print_lines_with_label("mark one", f"{PROGRAM} triage {relative_to_cwd(folder)} --known {new_groups[0].id}")
+
+
+def _is_outdated(page: Path, known_file: Path) -> bool:
+    """The marks may have been edited, or pulled."""
+    return not page.exists() or (known_file.exists() and known_file.stat().st_mtime > page.stat().st_mtime)
 
 
 def _update_pages(folder: Path, campaign: str, lives: dict[str, Life], known: Sequence[KnownFailure]) -> None:
@@ -237,6 +241,8 @@ def _mark_groups(
     # A night without the failure is evidence too.
     only_narrows = known_ids == "all" and not groups and any(each.is_provisional for each in marker.entries.values())
     groups_by_id = {group.id: group for group in groups}
+    earlier = list(earlier) if known_ids or fixed_ids else []
+    _reject_ids_of_earlier_nights(set(split_comma_option(known_ids or "")) - set(groups_by_id), earlier)
     known = [] if only_narrows else _select_ids(groups_by_id, known_ids, TriageStatus.KNOWN)
     entry_ids: dict[int, str] = {}  # by position, of the marks whose failure no night has
     if fixed_ids not in {None, "all"}:  # After a fix, only earlier nights have the failure, or only its mark.
@@ -256,6 +262,15 @@ def _mark_groups(
     for group_id in known:
         marker.mark_group(groups_by_id[group_id], TriageStatus.KNOWN, is_named=known_ids != "all")
     marker.narrow_marks(include_unmarked=known_ids == "all")
+
+
+def _reject_ids_of_earlier_nights(ids: Collection[str], earlier: Sequence[CampaignSummary]) -> None:
+    """A mark takes its usual rate from a night that had the failure."""
+    for night in earlier:
+        for group in night.groups:
+            if group.id in ids:
+                command = f"{PROGRAM} triage {night.folder} --known {group.id}"
+                raise UsageError(f"--known: this night did not have {group.id}; mark it in one that did: `{command}`")
 
 
 def _mark_entries_as_fixed(marker: Marker, ids_by_position: dict[int, str], fixed_ids: Sequence[str]) -> None:

@@ -245,7 +245,8 @@ def list_events(life: Life) -> Iterator[str]:
             else:
                 yield bisection.describe()
         if not life.is_seen_tonight(period):
-            yield failure.describe_end()
+            fixes = failure.fixes if period is not life.periods[-1] else None  # The page lists those of the last one.
+            yield failure.describe_end() + (f"; commits in between: {fixes.describe()}" if fixes else "")
 
 
 def count_failed(runs: Sequence[NightRuns]) -> str:

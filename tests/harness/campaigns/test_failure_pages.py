@@ -1,5 +1,6 @@
 """Tests the page of a failure: what it says in each state, and that its links hold."""
 
+import os
 import re
 import shutil
 from pathlib import Path
@@ -11,6 +12,7 @@ from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.retention import delete_expired_runs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.web.app import create_results_app
 from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, COMMIT_C, convert_to_release_1_2, play_night
@@ -48,6 +50,25 @@ def test_page_follows_its_failure_through_nights_and_marks(tmp_path):
         step()
         titles.append(read_title(tmp_path))
     assert titles == ["New", "Still there", "Known", "Not seen", "Gone", "Fixed", "Back after a fix"]
+
+
+def test_triage_renews_the_page_after_the_marks_were_edited(tmp_path):
+    play_night(tmp_path, COMMIT_A, 3)
+    list_or_mark_campaign_failures(results=str(tmp_path / "results"), known_="all")
+    (tmp_path / "known.toml").write_text("")
+    os.utime(find_page(tmp_path), (0, 0))
+    list_or_mark_campaign_failures(results=str(tmp_path / "results"))
+    assert read_title(tmp_path) == "New"
+
+
+def test_triage_says_in_which_night_to_mark_a_failure_that_tonight_lacked(tmp_path):
+    first = play_night(tmp_path, COMMIT_A, 1)
+    play_night(tmp_path, COMMIT_B)
+    results, failure_id = str(tmp_path / "results"), find_page(tmp_path).stem
+    with pytest.raises(UsageError, match=f"triage {first.folder.name} --known {failure_id}"):
+        list_or_mark_campaign_failures(results=results, known_=failure_id)
+    list_or_mark_campaign_failures(first.folder.name, results=results, known_=failure_id)
+    assert "Marked as known" in find_page(tmp_path).read_text()
 
 
 def test_links_survive_the_deletion_of_runs_and_work_in_serve(tmp_path):
