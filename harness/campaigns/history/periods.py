@@ -154,8 +154,23 @@ class Period:
     def _rates(self) -> dict[str, Rate]:
         return self.count_by_combination()
 
+    @cached_property
+    def cleared(self) -> list[str]:
+        """The combinations from which it has gone while it stayed in others, as when one of two bugs is fixed."""
+        cleared = []
+        for name in self.combinations:
+            numbers = [each.number for each in self.sightings if each.combination == name]
+            during = list(self.select(numbers[0] - 1, numbers[-1] + 1, [name]))
+            rate = Rate(sum(each.failed for each in during), sum(each.able for each in during))
+            after = [each for each in self.select(numbers[-1], self.last.number + 1, [name]) if not each.group]
+            if _compute_chance(after, {name: rate}) < MAX_CHANCE_OF_GAP:
+                cleared.append(name)
+        return cleared
+
     def find_bisection(self, *, is_rise: bool = False) -> StoredBisection | None:
+        """That of a cleared combination says nothing about what is left."""
         own = (each for each in self.bisections if (each.bisection.status == GroupStatus.RISEN) == is_rise)
+        own = (each for each in own if each.bisection.combination not in self.cleared)
         if is_rise:  # One from before a night at the usual rate was about an earlier rise.
             usual = (each.number for each in self.sightings if each.group and each.group.status != GroupStatus.RISEN)
             last_usual = max(usual, default=-1)

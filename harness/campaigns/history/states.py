@@ -92,6 +92,9 @@ class FailureState(NamedTuple):
     @property
     def bisection(self) -> Bisection | None:
         stored = self.period.find_bisection(is_rise=self.state is State.RISEN)
+        if stored is None and self.state is State.KNOWN:  # A rise that was accepted, or is not as clear tonight
+            rises = (each.bisection for each in reversed(self.period.bisections) if each.bisection.culprit)
+            return next((each for each in rises if each.combination not in self.period.cleared), None)
         return stored.bisection if stored else None
 
     @property
@@ -163,13 +166,17 @@ class FailureState(NamedTuple):
             return self.bisection.summarize()
         if self.state is State.RISEN:
             return "".join(self.group.differences[-1:])
-        return self.describe_start()[0]
+        return "; ".join([self.describe_start()[0], *self._describe_cleared()])
+
+    def _describe_cleared(self) -> list[str]:
+        cleared = self.period.cleared
+        return [f"gone from {'; '.join(cleared)}, but not from the other runs"] if cleared else []
 
     def describe_origin(self) -> list[str]:
         """A bisection that has any result says more than the nights."""
         bisection = self.bisection
         if bisection is None:
-            return self.describe_start()
+            return [*self.describe_start(), *self._describe_cleared()]
         omitted = (f"also left: {each}" for each in bisection.omitted_commits)
         return [*(() if has_result(bisection) else self.describe_start()), bisection.describe(), *omitted]
 

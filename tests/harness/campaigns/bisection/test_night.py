@@ -55,6 +55,7 @@ from tests.support.harness.scripted_bisection import (
     make_timed_run,
     run_git,
 )
+from tests.support.harness.scripted_nights import list_night_failures
 
 FOUND, OLDER, UNFINISHED, IMPOSSIBLE = BisectionState
 RUN_SECONDS = 60
@@ -303,6 +304,7 @@ def test_second_rise_does_not_inherit_the_commit_of_the_first(project, monkeypat
     usual.failed = 20
     project.play(9, 8, time="4h", matrix=matrix)
     assert project.report.outcome == Outcome.PASS
+    assert "(Change 6) made it more frequent" in list_night_failures(project.report)[0].describe_state()
     project.first_bad = 11
     assert project.find_culprit(project.play(12, 40, time="4h", matrix=matrix)) == 11
 

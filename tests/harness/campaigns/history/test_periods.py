@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisections
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.history.commits import Commit, CommitRange
@@ -162,6 +162,19 @@ def test_bisection_that_finds_it_in_the_clean_build_joins_the_periods(tmp_path, 
     write_bisections(tmp_path / "c", [Bisection(state, "sim", STALE)])
     (failure,) = follow(make_night("a", 5), make_night("b"), make_night("c", 5), results=tmp_path)
     assert failure.period.first.build.commit == first
+
+
+@pytest.mark.parametrize("clean_runs, is_cleared", [(50, True), (2, False)])
+def test_commit_that_was_found_in_one_combination_lapses_once_the_failure_has_left_it(tmp_path, clean_runs, is_cleared):
+    (tmp_path / "a").mkdir()
+    found = Bisection(BisectionState.FOUND, "sim", STALE, suspects=(Suspect("a", "First bug", 0.99),))
+    write_bisections(tmp_path / "a", [found])
+    first = join(make_night("a", 20), make_night("a", 2, combination="docker"))
+    second = make_night("b", 5, combination="docker")
+    second.combinations.extend(make_night("b", runs=clean_runs).combinations)
+    (failure,) = follow(first, second, results=tmp_path)
+    state = failure.describe_state()
+    assert ("gone from sim" in state, "First bug" in state) == (is_cleared, not is_cleared)
 
 
 @pytest.mark.parametrize(
