@@ -222,4 +222,4 @@ def _list_cautions(report: CampaignReport) -> Iterator[str]:
     if report.early_stops:
         yield "A limit on violations cut the testing short."
     if report.metadata.lacks_regressions_file:
-        yield f"No regression ran, since {report.metadata.regressions_file} does not exist."
+        yield f"No regression test ran, since {report.metadata.regressions_file} does not exist."

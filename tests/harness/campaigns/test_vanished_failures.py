@@ -36,7 +36,7 @@ def test_refusal_says_which_failures_can_be_marked(tmp_path):
     with pytest.raises(UsageError, match=f"no failure has the id 'xyz'; choose from {group.id}$"):
         triage(tmp_path, fixed="xyz")
     with pytest.raises(UsageError, match="this campaign had no failure"):
-        triage(tmp_path, known_=group.id)
+        triage(tmp_path, known_="xyz")
     with pytest.raises(UsageError, match="names no failure"):
         triage(tmp_path, fixed="all")
 
