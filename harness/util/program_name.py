@@ -8,7 +8,7 @@ import sysconfig
 from pathlib import Path
 
 PROGRAM_NAME = "splitbrain"
-VERSION = "1.3.0"  # This must match the version in pyproject.toml.
+VERSION = "1.4.0"  # This must match the version in pyproject.toml.
 
 
 def _find_program_command() -> str:
