@@ -145,7 +145,11 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     @property
     def excused_crashes(self) -> list[ExcusedGroup]:
-        return group_excused_crashes(self.results.records)
+        return group_excused_crashes(
+            (self.results.name_builds(index, record), record)
+            for index, records in enumerate(self.results.records_by_cell)
+            for record in records
+        )
 
     @property
     def unrun_cells(self) -> list[Cell]:

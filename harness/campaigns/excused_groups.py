@@ -22,10 +22,11 @@ class ExcusedGroup(msgspec.Struct, frozen=True):
         return f"{self.example.signature}, in {format_count(self.runs, 'run')} of {self.build}"
 
 
-def group_excused_crashes(records: Iterable[RunResult]) -> list[ExcusedGroup]:
+def group_excused_crashes(runs: Iterable[tuple[str, RunResult]]) -> list[ExcusedGroup]:
+    """Takes each run with the name of its build."""
     groups: dict[tuple[str, ...], ExcusedGroup] = {}
-    for record in records:
-        for key, crash in {(record.build, *crash.identity): crash for crash in record.excused_crashes}.items():
-            group = groups.get(key) or ExcusedGroup(record.build, 0, crash, record.run.rpartition("/")[2])
+    for build, record in runs:
+        for key, crash in {(build, *crash.identity): crash for crash in record.excused_crashes}.items():
+            group = groups.get(key) or ExcusedGroup(build, 0, crash, record.run.rpartition("/")[2])
             groups[key] = msgspec.structs.replace(group, runs=group.runs + 1)
     return sorted(groups.values(), key=lambda group: rank_excused_crash(group.example))

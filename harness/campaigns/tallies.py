@@ -372,6 +372,11 @@ class CampaignResults:
     def has_new_violation(self, cell_index: int) -> bool:
         return Outcome.VIOLATION in self.judge_failures(cell_index)
 
+    def name_builds(self, cell_index: int, record: RunResult) -> str:
+        """Names both builds of an upgrade, and otherwise the run's own, since a comparison's cell has two."""
+        plan = self.cells[cell_index].plan
+        return plan.builds_name if plan.other_build else record.build
+
     def _make_example(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> FailureExample:
         cell = self.cells[result.cell]
         if row.run:
@@ -382,7 +387,7 @@ class CampaignResults:
         return FailureExample(
             result.cell,
             row.seed,
-            cell.plan.builds_name if cell.plan.other_build else result.record.build,
+            self.name_builds(result.cell, result.record),
             reason,
             sum(row.operations),
             command,
