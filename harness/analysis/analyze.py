@@ -231,7 +231,7 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
     events = correct_responding_nodes(log)
 
     def check_within_budget(history: History, model: Model) -> Verdict:
-        print_message(f"checking {format_count(len(history), 'operation')} against the model {model.name}")
+        print_message(f"checking {format_count(len(history), 'operation')} against the {model.name} model")
         return check(history, model, budget, require_success=False)
 
     verdicts = {

@@ -68,8 +68,8 @@ The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. T
 all runs.
 
 Exit status: as for `run`, by the worst outcome: violation, then infrastructure, inconclusive, pass. Known failures do
-not count unless they have become much more frequent, and neither do a few fresh seeds in which Splitbrain or the
-machine fell short. A new failure that is unexplained, such as a hung restart, is inconclusive.
+not count unless they have become much more frequent, and neither do a few fresh seeds that were not tested enough.
+A new failure that is unexplained, such as a hung restart, is inconclusive.
 
 Examples:
   splitbrain campaign nightly.toml

@@ -69,7 +69,7 @@ def _explain_brevity(log: RunLog, pause: Pause, period: MajorityPeriod) -> str:
     if log.expected.survives_minority_loss is False:
         return f"which the adapter allows by denying {PROMISE}"
     if period.end_ns - period.start_ns <= log.max_outage_ns:
-        return "which ended before the recovery timeout"
+        return "too briefly to tell an outage from a slow failover"
     if pause.has_waiting_clients and 2 * pause.unserved_ns < pause.length_ns:
         return HELD_TO_THE_END
     return "but the requests that failed span less than the recovery timeout"

@@ -29,6 +29,10 @@ class Suspect(msgspec.Struct, frozen=True):
     def label(self) -> str:
         return f"{self.commit[:SHORT_HASH_LENGTH]} ({self.subject})"
 
+    @property
+    def chance(self) -> str:
+        return format_probability(self.probability)
+
 
 class Confirmation(msgspec.Struct):
     """The runs that a suspect and its *parent*, the last testable commit before it, have had since they were chosen."""
@@ -111,7 +115,7 @@ def describe_suspects(suspects: Sequence[Suspect]) -> str:
     first, *others = suspects
     if not is_likelier_than_rest(first.probability):
         return f"{format_count(len(suspects), 'commit is', 'commits are')} left: {list_commits(suspects)}"
-    suspect = f"the suspect is {first.label}, with {format_probability(first.probability)} and not confirmed"
+    suspect = f"the suspect is {first.label}, {first.chance} likely but not confirmed"
     return f"{suspect}; also left: {list_commits(suspects, start=1)}" if others else suspect
 
 

@@ -15,7 +15,6 @@ from splitbrain.harness.campaigns.bisection.conclusion import (
     Confirmation,
     Suspect,
     describe_suspects,
-    format_probability,
     is_likelier_than_rest,
     list_omitted_commits,
 )
@@ -146,7 +145,7 @@ class Bisection(msgspec.Struct, frozen=True):
         if not self.suspects or not is_likelier_than_rest(self.suspects[0].probability):
             return "its commit is not known yet"
         first, change = self.suspects[0], "more frequent since" if self.status == GroupStatus.RISEN else "since"
-        return f"probably {change} {first.label}, with {format_probability(first.probability)}; not confirmed yet"
+        return f"probably {change} {first.label}: {first.chance} likely, but more runs must confirm it"
 
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure."""

@@ -178,7 +178,10 @@ class FailureState(NamedTuple):
         if bisection is None:
             return [*self.describe_start(), *self._describe_cleared()]
         omitted = (f"also left: {each}" for each in bisection.omitted_commits)
-        return [*(() if has_result(bisection) else self.describe_start()), bisection.describe(), *omitted]
+        summary = bisection.describe()
+        if self.state is State.AWAITING and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
+            summary = f"its bisection goes on only if it fails again: {describe_suspects(bisection.suspects)}"
+        return [*(() if has_result(bisection) else self.describe_start()), summary, *omitted]
 
     def describe_start(self) -> list[str]:
         period = self.period
@@ -248,7 +251,7 @@ def list_events(life: Life) -> Iterator[str]:
         yield f"{failure.describe_start()[0]}, and in {count_failed(period.runs_during)}{nights}"
         for bisection in (each.bisection for each in period.bisections if has_result(each.bisection)):
             if failure.is_over and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
-                yield f"its bisection has stopped: {describe_suspects(bisection.suspects)}"
+                yield f"its bisection stopped when it stayed away: {describe_suspects(bisection.suspects)}"
             else:
                 yield bisection.describe()
         if not life.is_seen_tonight(period):

@@ -100,7 +100,7 @@ def list_moments(
             unique[identity] = msgspec.structs.replace(first, nodes=nodes, detail=detail)
     for operation in run.operations:
         if (shown := unique.get(operation.invocation.i)) and was_overtaken(operation, steps):
-            caption = f"{shown.caption}, sent earlier".removeprefix(", ")
+            caption = f"{shown.caption}, sent while still up".removeprefix(", ")
             unique[shown.index] = msgspec.structs.replace(shown, caption=caption)
     return list(unique.values())
 

@@ -105,9 +105,10 @@ def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(
         assert since in banner
         assert "Another change" not in banner
         assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night goes on", rest)
+        assert f"{probability * 100:.0f} %</span>" in rest
     assert "Another change" in (report.folder / "summary.md").read_text()
     play_night(tmp_path, COMMIT_A, runs=12)
-    assert re.search("Its bisection has stopped: .*Another change", failure_page.read_text())
+    assert re.search("Its bisection stopped when it stayed away: .*Another change", failure_page.read_text())
     assert "the next night goes on" not in failure_page.read_text()
 
 
@@ -233,3 +234,13 @@ def test_seed_with_a_report_is_the_example_although_a_later_one_is_smaller(tmp_p
     results.apply_marks(())
     (group,) = results.group_failures()
     assert (group.best_bucket.example.seed, group.best_bucket.example.run, group.run_count) == (1, rerun.run, 2)
+
+
+def test_marking_a_failure_as_fixed_promises_no_further_bisection(tmp_path, splitbrain):
+    report = play_night(tmp_path, COMMIT_C, 3)
+    bisection = trace_to(report, "stale-read/follower", COMMIT_B, BisectionState.UNFINISHED)
+    write_bisections(report.folder, [replace(bisection, reason="the next night goes on")])
+    assert "the next night goes on" in splitbrain("triage", cwd=tmp_path).stdout
+    marked = splitbrain("triage", "--fixed", "all", cwd=tmp_path).stdout
+    assert "the next night goes on" not in marked
+    assert "goes on only if it fails again" in marked

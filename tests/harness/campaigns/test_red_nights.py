@@ -137,7 +137,9 @@ def test_rate_holds_for_one_version_of_the_schedules(tmp_path, version, outcome)
 def test_green_night_lists_the_kinds_of_fault_that_it_never_tried(tmp_path, faults, untried):
     matrix = Matrix("fresh 2", clusters=("sim",), faults=(faults,), nodes=3, time=10, rate=100)
     report = fake.run_fake_campaign(tmp_path / "results", None, Campaign("nightly", (matrix,)), file_folder=tmp_path)
-    assert ("kinds of fault that no run has tried: partition:" in (report.folder / "summary.md").read_text()) == untried
+    assert (
+        "kinds of fault that none of these runs has tried: partition:" in (report.folder / "summary.md").read_text()
+    ) == untried
 
 
 def test_mark_of_an_earlier_release_gets_a_warning_and_by_its_id_a_rate(tmp_path):

@@ -648,7 +648,7 @@ def test_response_that_arrives_after_a_slow_power_cut_began_is_explained(load):
     overview = build_overview(load([*LOST_AT_ITS_WRITER, (3.04, 3.07, "read", None, 2, "n1")], fault))
     assert "n1 lost power, which took 50 ms" in overview.opening[0]
     assert "3.070 s: the update was seen at n1, in a response that left n1 before it went down." in overview.events
-    assert "last good, sent earlier" in [moment.caption for moment in overview.picture.moments]
+    assert "last good, sent while still up" in [moment.caption for moment in overview.picture.moments]
 
 
 def test_good_response_is_not_called_the_last_if_another_follows(load):
