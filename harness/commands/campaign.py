@@ -202,7 +202,8 @@ def _print_campaign_json(
 def _print_campaign_summary(
     report: CampaignReport, groups: list[GroupSummary], failures: list[FailureState], outcome: Outcome
 ) -> None:
-    print_verdict("failed" if report.is_only_slower else outcome, f"{report.results.progress_text} done")
+    failed = f", {count:,} with a violation" if (count := report.results.violation_count) else ""
+    print_verdict("failed" if report.is_only_slower else outcome, f"{report.results.progress_text} done{failed}")
     for group in groups:
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
         print_lines_with_label("", *group.remarks)
@@ -226,7 +227,7 @@ def _print_campaign_summary(
         *(f"{store}: {format_fault_coverage_headline(coverage)}" for store, coverage in coverage_maps.items()),
         *(f"{store}: {line}" for store, coverage in coverage_maps.items() for line in describe_avoidance(coverage)),
     )
-    print_lines_with_label("pause", *describe_pauses(report))
+    print_lines_with_label("service", *describe_pauses(report))
     caveats = [f"{store}: {line}" for store, lines in summarize_caveats_by_store(report).items() for line in lines]
     print_lines_with_label("caveats", *(line for line in caveats if OUTAGE_PREFIX in line))
     role_tables = tabulate_node_fault_coverage_by_store(report.results)

@@ -119,7 +119,7 @@ def print_limits_of_passes(records: Sequence[RunResult]) -> None:
     if not any(record.outcome == Outcome.PASS for record in records):
         return
     pauses_seconds = (record.longest_pause_seconds for record in records if record.outcome == Outcome.PASS)
-    print_lines_with_label("pause", *describe_longest_pause(pauses_seconds))
+    print_lines_with_label("service", *describe_longest_pause(pauses_seconds))
     crashes = [crash for record in records for crash in record.excused_crashes]
     print_lines_with_label("expected", *summarize_excused_crashes(crashes))
     print_lines_with_label("caveats", *summarize_caveats(records))

@@ -118,4 +118,4 @@ def describe_longest_pause(pauses_seconds: Iterable[float | None]) -> list[str]:
     """Returns at most one line."""
     if not (measured := [seconds for seconds in pauses_seconds if seconds is not None]):
         return []
-    return [f"the longest time without updates while a majority was up was {max(measured):.1f} s"]
+    return [f"while a majority was up, the longest time without updates was {max(measured):.1f} s"]

@@ -127,7 +127,7 @@ def test_green_night_states_its_longest_pause(tmp_path: Path) -> None:
         return replace(FakeRunner()(plan, progress, argv), longest_pause_seconds=7.5 if plan.seed == 2 else 0.5)
 
     page = (run_fake_campaign(tmp_path, run_with_pause).folder / "index.html").read_text()
-    assert "while a majority was up was 7.5 s" in page
+    assert "without updates was 7.5 s" in page
 
 
 def test_installed_splitbrain_gives_its_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
