@@ -57,10 +57,11 @@ def identify_builtin_store(commit: str, *, dirty: bool, release: str = VERSION) 
     return BuildIdentity(version=f"Splitbrain {release}" if release else "")
 
 
-def read_build_identity(metadata: Mapping[str, Any]) -> BuildIdentity:
+def read_build_identity(metadata: Mapping[str, Any], *, of_other_build: bool = False) -> BuildIdentity:
     """Takes the content of a run.json. A value of a wrong type counts as missing."""
+    key = "other_build_identity" if of_other_build else "build_identity"
     try:
-        if stored := msgspec.convert(metadata.get("build_identity", {}), BuildIdentity):
+        if (stored := msgspec.convert(metadata.get(key, {}), BuildIdentity)) or of_other_build:
             return stored
     except msgspec.ValidationError:
         return BuildIdentity()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
@@ -13,7 +12,7 @@ from splitbrain.harness.campaigns.history.commits import CommitRange, find_commi
 from splitbrain.harness.campaigns.history.records import BrokenBuild, name_combinations
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.util.errors import CANNOT_BE_BUILT
+from splitbrain.harness.util.errors import IN_BUILD
 
 
 def list_broken_builds(
@@ -30,9 +29,9 @@ def list_broken_builds(
         own = [index for index in indexes if results.tallies[index].start_error == error]
         combination, build, plan = names[own[0]], builds[own[0]], results.cells[own[0]].plan
         combinations = [names[index] for index in own]
-        if _is_about_fixed_build(error, plan, build):
+        if _is_about_fixed_build(error, plan):
             fixed = plan if plan.tests_other_build else replace(plan, build=plan.other_build)
-            yield BrokenBuild(fixed.target_name, BuildIdentity(), combinations, error, BuildIdentity(), None)
+            yield BrokenBuild(fixed.target_name, BuildIdentity(), combinations, error, BuildIdentity(), None, True)
             continue
         worked = (
             runs.identity
@@ -46,11 +45,7 @@ def list_broken_builds(
         yield BrokenBuild(plan.builds_name, build, combinations, error, last_good, commits)
 
 
-def _is_about_fixed_build(error: str, plan: Plan, tested: BuildIdentity) -> bool:
+def _is_about_fixed_build(error: str, plan: Plan) -> bool:
     """An upgrade has a second build, for which no new commit is to blame. The nodes first start with `plan.build`."""
-    if not plan.other_build:
-        return False
-    if CANNOT_BE_BUILT not in error:
-        return plan.tests_other_build
-    revision = re.search(rf"revision (\w+) {CANNOT_BE_BUILT}", error)
-    return revision is not None and not tested.commit.startswith(revision[1])
+    is_about_other = bool(plan.other_build) and IN_BUILD.format(plan.other_build) in error
+    return is_about_other != plan.tests_other_build

@@ -59,8 +59,6 @@ from splitbrain.harness.runner.classification import (
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.text import join_with_and
 
-UNKNOWN_CAUSE = "not known which faults it needs"
-
 
 class CellComparison(msgspec.Struct, frozen=True):
     """The result of comparing a tested build with a baseline build, such as the last release."""
@@ -227,7 +225,9 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
     def find_failing_sightings(self, cell_index: int, record: RunResult) -> dict[TargetSighting, str]:
         """Returns the sightings of a run that fail the campaign, with their messages."""
-        target = replace(self.results.targets[cell_index], name=record.build)  # A comparison has two builds.
+        target = self.results.targets[cell_index]
+        if self.results.cells[cell_index].against:  # A comparison has two builds.
+            target = replace(target, name=record.build)
         row, findings = summarize_run_for_campaign(record), (*record.findings, *record.symptoms)
         failing = {}
         for signature, reason in (row.reasons_by_signature | row.symptoms).items():
@@ -322,7 +322,7 @@ def _describe_cause(example: FailureExample, evidence: Sequence[str] = ()) -> st
     if _is_cause_decided(example):
         return "\n".join(lines)
     if step := _find_first_start_crash(example) or _read_example_faults(example.run).suspect_step:
-        lines = [*(lines or evidence or [UNKNOWN_CAUSE]), f"before it: {step}"]
+        lines = [*(lines or evidence or ["not known"]), f"before it: {step}"]
     return "\n".join(lines)
 
 
@@ -338,7 +338,7 @@ def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: 
     """Names the other groups with the same example run. One bug often causes several errors."""
     run = group.best_bucket.example.run
     others = [other.id for other in report.groups if other.id != group.id and other.best_bucket.example.run == run]
-    cause = "; ".join(evidence) or UNKNOWN_CAUSE
+    cause = "; ".join(evidence) or "not known"
     return f"{cause}; the same run also shows {join_with_and(others)}" if run and others else ""
 
 

@@ -143,12 +143,13 @@ class Marker:
     def _withdraw_opposite_marks(self, group: GroupSummary, status: TriageStatus) -> list[KnownFailure]:
         """Takes the group out of the entries with the other status that cover it, and returns them as they were."""
         withdrawn, planted = [], _list_planted_builds(group)
+        own_builds = {sighting.target.name for sighting in group.sightings}
         for position, entry in list(self.entries.items()):
             covered = {sighting.failure.signature for sighting in group.sightings if _covers(entry, sighting)}
             if entry.status == status or (planted and not entry.planted) or covered.isdisjoint(entry.own_signatures):
                 continue
             withdrawn.append(entry)
-            if builds := tuple(build for build in entry.planted if build not in group.builds):
+            if builds := tuple(build for build in entry.planted if build not in own_builds):
                 self.entries[position] = replace(entry, planted=builds)
             elif others := sorted(entry.own_signatures - covered):
                 self.entries[position] = replace(entry, signature=others[0], also=tuple(others[1:]))

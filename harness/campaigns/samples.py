@@ -47,7 +47,7 @@ def _pair_samples_with_cells(results: CampaignResults) -> Iterator[tuple[Sample,
     plans = {
         index: cell.plan
         for index, cell in enumerate(results.cells)
-        if not (cell.regression or cell.scenario or cell.plan.build.startswith("bug:"))
+        if not (cell.regression or cell.scenario or cell.plan.planted_build)
     }
     cells_by_setup: dict[str, list[int]] = {}
     for index, plan in plans.items():

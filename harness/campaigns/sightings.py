@@ -53,9 +53,8 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def of(cls, plan: Plan) -> Target:
         prefix = "" if plan.system == BUILTIN else f"{Path(plan.system).stem}: "
-        return cls(
-            plan.target_name, prefix, omit_secret_settings(plan.options), 0 if plan.cluster == "sim" else plan.nodes
-        )
+        name = plan.planted_build if plan.system == BUILTIN and plan.planted_build else plan.target_name
+        return cls(name, prefix, omit_secret_settings(plan.options), 0 if plan.cluster == "sim" else plan.nodes)
 
     def is_within(self, entry: KnownFailure) -> bool:
         """Returns whether the entry can cover runs with these settings and nodes."""

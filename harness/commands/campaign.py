@@ -208,7 +208,7 @@ def _print_campaign_summary(
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
         print_lines_with_label("", *group.remarks)
         if group.cause:
-            print_lines_with_label("", *f"cause: {group.cause}".splitlines())
+            print_lines_with_label("", *f"conditions: {group.cause}".splitlines())
     print_absent_failures(failures)
     print_broken_builds(report.broken_builds)
     print_lines_with_label("not tested", *_list_runs_without_verdict(report))

@@ -144,6 +144,12 @@ StrategyOption = Annotated[
 OtherBuildOption = Annotated[
     str, typer.Option(help="With --faults version: the build that nodes switch to while clients use the cluster.")
 ]
+TestsOtherBuildOption = Annotated[
+    bool,
+    typer.Option(
+        "--tests-other-build", help="Let `replay --build` and `bisect` replace the other build, not the first one."
+    ),
+]
 SeedsOption = Annotated[
     str | None,
     typer.Option(metavar="A..B", rich_help_panel="Many runs", help="Make one run per seed, until the first violation."),

@@ -71,7 +71,7 @@ def print_run_result(
 
 def print_overview(overview: Overview) -> None:
     print_verdict(Outcome.VIOLATION, overview.headline, overview.details)
-    print_lines_with_label("cause", *overview.cause)
+    print_lines_with_label("conditions", *overview.cause)
     if rule := overview.rule:
         print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
     if overview.story and overview.story.nodes:

@@ -397,7 +397,7 @@ def _print_failure(failure: FailureState, folder: Path, campaign: str) -> None:
     lines = [f"{failure.count_tonight()}, of {join_with_and(list(group.builds))}; {start[0]}"]
     lines += [line for line in failure.describe_origin() if line != start[0] and not (is_known and line in start)]
     lines += [line for line in group.remarks if not (is_known and line in group.differences)]
-    lines += f"cause: {group.cause}".splitlines() if group.cause else []
+    lines += f"conditions: {group.cause}".splitlines() if group.cause else []
     next_commands = [step.command for step in suggest_steps(folder, failure)[:1]]
     lines += dict.fromkeys(filter(None, [group.command, *next_commands]))
     lines += (

@@ -155,6 +155,8 @@ def _validate_named_faults(plan: Plan) -> None:
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")
+    if plan.tests_other_build and not plan.other_build:
+        raise UsageError("--tests-other-build needs --other-build")
     if VERSION.name in map(parse_fault_type_from_name, plan.faults) and not plan.other_build:
         raise UsageError(
             f"{VERSION.name} faults change nodes to another build: name it with --other-build, or with"

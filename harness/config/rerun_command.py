@@ -60,6 +60,8 @@ def format_run_command(plan: Plan) -> str:
         settings += plan.varied_options
     for setting in settings:
         argv += ["--set", setting]
+    if plan.tests_other_build:
+        argv.append("--tests-other-build")
     if plan.stop_at_violation:
         argv.append("--stop-at-violation")
     if plan.skip_adapter_check:

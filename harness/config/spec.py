@@ -157,6 +157,11 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return " ".join([*store, self.tested_build, *self.options, other])
 
     @property
+    def planted_build(self) -> str:
+        """Is the build with a planted bug, or "" if neither has one."""
+        return next((build for build in (self.build, self.other_build) if build.startswith("bug:")), "")
+
+    @property
     def _store_name(self) -> str:
         return self.system.partition(".py")[0].rpartition("/")[2]
 

@@ -41,7 +41,7 @@ def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
         if command := read_command(run.folder / "nodes" / node):
             yield format_section("Command line", f"{node} was last started like this.")
             yield _format_block([command])
-    for label, lines in (("Cause", overview.cause), ("Caution", overview.cautions)):
+    for label, lines in (("Conditions", overview.cause), ("Caution", overview.cautions)):
         if lines:
             yield format_section(label, "; ".join(lines))
 

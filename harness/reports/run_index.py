@@ -22,6 +22,7 @@ import pyarrow.parquet as pq
 
 from splitbrain.harness.adapters.build_identity import read_build_identity
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, select_failures
 from splitbrain.harness.outcome import Outcome
@@ -299,13 +300,14 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
     if not reasons:
         reasons = [f"it is still running, or stopped in the phase {metadata.get('phase', '?')!r}"]
     findings = load_stored_findings({**metadata, "reasons": reasons})
-    report_path, identity = folder / "report.html", read_build_identity(metadata)
+    report_path, upgrade = folder / "report.html", _name_tested_upgrade(metadata)
+    identity = read_build_identity(metadata, of_other_build=bool(upgrade))
     return RunIndexRow(
         outcome=str(outcome) if outcome in tuple(Outcome) else UNFINISHED,
         campaign=format_path_as_valid_unicode(folder.parent.name),
         name=format_path_as_valid_unicode(folder.name),
         started=format_start_time(folder.name),
-        build=_read_build_name(metadata),
+        build=upgrade or _read_build_name(metadata),
         cluster=str(metadata.get("cluster", "")),
         workloads=", ".join(_convert_or_default(metadata.get("workload"), list[str], [])),
         faults=", ".join(_convert_or_default(metadata.get("faults"), list[str], [])) or "none",
@@ -324,6 +326,13 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
         run=format_path_as_valid_unicode(folder.relative_to(results)),
         link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",
     )
+
+
+def _name_tested_upgrade(metadata: dict[str, Any]) -> str:
+    """Returns "" unless the run's other build is the one under test."""
+    if not _convert_or_default(metadata.get("plan"), dict[str, Any], {}).get("tests_other_build"):
+        return ""
+    return _convert_or_default(metadata["plan"], Plan, Plan()).builds_name
 
 
 def _read_build_name(metadata: dict[str, Any]) -> str:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapter_check.conformance import ClusterOpener
 from splitbrain.harness.adapter_check.server_probe import fit_adapter_to_server
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
-from splitbrain.harness.cluster import StartupError
+from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
 from splitbrain.harness.config.node_counts import parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan, StoreFit, make_plan
@@ -20,6 +20,7 @@ from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.runner.footprint import announce_probe
 from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function
 from splitbrain.harness.simenv.environment_parameters import Conditions
+from splitbrain.harness.util.errors import CANNOT_BE_BUILT, IMAGE_NOT_BUILT, IN_BUILD, UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
 
@@ -58,9 +59,14 @@ def _prepare_builds(
     role_counts = parse_node_count_per_role(plan.role_counts)
 
     def prepare_build(build: str) -> PreparedAdapter:
-        return find_and_set_up_adapter(
-            plan.system, build, settings, progress.print_message, plan.options, varied_options, role_counts
-        )
+        try:
+            return find_and_set_up_adapter(
+                plan.system, build, settings, progress.print_message, plan.options, varied_options, role_counts
+            )
+        except (UsageError, ClusterError) as error:
+            if plan.other_build and any(words in str(error) for words in (CANNOT_BE_BUILT, IMAGE_NOT_BUILT)):
+                error.args = (f"{IN_BUILD.format(build)}{error}",)
+            raise
 
     adapter = prepare_build(plan.build)
     if plan.other_build:

@@ -9,6 +9,7 @@ from collections.abc import Collection
 CANNOT_BE_BUILT = "cannot be built"
 IMAGE_NOT_BUILT = "could not be built"  # A step of a Dockerfile may also fail for lack of a network.
 DOES_NOT_START = "does not start"
+IN_BUILD = "in the build {}: "  # An upgrade has two, so an error in preparing one begins with this.
 
 
 class UsageError(Exception):

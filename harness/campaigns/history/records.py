@@ -77,6 +77,7 @@ class BrokenBuild(msgspec.Struct, frozen=True):
     error: str
     last_good: BuildIdentity  # of the latest night in which it started
     commits: CommitRange | None  # since then
+    is_fixed: bool = False  # whether it is that build of an upgrade which the night does not follow
 
     @property
     def compiles(self) -> bool:
@@ -87,6 +88,8 @@ class BrokenBuild(msgspec.Struct, frozen=True):
         return f"The build {self.identity.describe(self.build)} does not {'start' if self.compiles else 'compile'}"
 
     def describe_start(self) -> str:
+        if self.is_fixed:
+            return "no new commit is in this build, so the machine or the adapter may have changed"
         if not self.last_good:
             return "no earlier night is known to have run it"
         if self.last_good == self.identity and not self.identity.dirty:

@@ -78,7 +78,7 @@ def _make_index_row(
         campaign=night_folder.name,
         name=folder_name,
         started=format_start_time(folder_name),
-        build=record.build,
+        build=cell.plan.builds_name if cell.plan.tests_other_build else record.build,
         cluster=record.cluster,
         workloads=", ".join(record.workload),
         faults=", ".join(record.faults) or "none",

@@ -145,7 +145,7 @@ def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeyp
 def test_group_without_an_experiment_names_the_suspect_step_but_no_cause() -> None:
     example = FailureExample(0, 1, "current", "", 0, "", run=str(Path(__file__).parents[3] / "results/sample"))
     verdict, step = report_module._describe_cause(example).splitlines()
-    assert verdict == "not known which faults it needs"
+    assert verdict == "not known"
     assert step.startswith("before it: ")
     assert "cut off" in step
 

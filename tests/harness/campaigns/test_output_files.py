@@ -167,7 +167,7 @@ def test_summary_names_a_crash_in_a_first_start(tmp_path: Path) -> None:
 def test_further_failure_of_a_run_names_the_first(tmp_path: Path) -> None:
     report = run_campaign_with_findings(tmp_path, [make_exit("a"), make_exit("b")], [make_exit("c")])
     first, further, _ = summarize_failure_groups(report)
-    assert further.cause == f"not known which faults it needs; the same run also shows {first.id}"
+    assert further.cause == f"not known; the same run also shows {first.id}"
 
 
 def test_link_of_a_further_failure_leads_past_the_first(tmp_path: Path) -> None:

@@ -7,9 +7,12 @@ import pytest
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.runs import runs
+from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
 from tests.support.harness.scripted_bisection import commit_all, create_repository, run_git
 
 SERVER = """
@@ -99,6 +102,8 @@ def test_night_passes_a_new_format_until_it_loses_the_old_data(splitbrain, proje
     assert status == 0
     assert f"adapter current (from git:v1) at {good[:12]}" in summary
 
+    for table in (runs(project / "results"), runs(project / "results", every_seed=True)):
+        assert set(zip(table.build, table.commit, strict=True)) == {("adapter current (from git:v1)", good)}
     guilty = change_format(project, [".v2"], "Forget the old format")
     (project / "store/notes.txt").write_text("A later change.")
     bad = commit_all(project / "store", "Add notes")
@@ -176,6 +181,7 @@ def test_night_blames_the_build_that_does_not_compile(splitbrain, project, broke
     status, summary = run_night(splitbrain, project)
     assert status == 2
     assert f"The build {name}" in summary
+    assert ("o new commit is in this build" in summary) == (broken == "v1")
 
 
 def test_nightly_image_keeps_its_combination_unlike_a_new_release(tmp_path):
@@ -183,3 +189,43 @@ def test_nightly_image_keeps_its_combination_unlike_a_new_release(tmp_path):
         return name_combinations(expand(tmp_path, clusters=("docker",), builds=(release,), other_build=nightly))
 
     assert name("image:a:1", "image:a:0101") == name("image:a:1", "image:a:0102") != name("image:a:2", "image:a:0102")
+
+
+@pytest.mark.docker
+@pytest.mark.slow
+def test_night_blames_the_commit_whose_image_does_not_build(splitbrain, project):
+    (project / "adapter.py").write_text(ADAPTER + "    dockerfile = 'store/Dockerfile'\n")
+    (project / "store/Dockerfile").write_text("FROM scratch\nCOPY server.py /\n")
+    commit_all(project / "store", "Add an image")
+    run_git(project / "store", "tag", "--force", "v1")
+    (project / "store/Dockerfile").write_text("FROM scratch\nCOPY missing.py /\n")
+    commit_all(project / "store", "Break the image")
+    (project / "nightly.toml").write_text(CAMPAIGN.format(bisect="false", count=3) + 'clusters = ["docker"]\n')
+    assert splitbrain("campaign", "nightly.toml", "--jobs", "1", cwd=project).returncode == 4
+    assert "The build adapter current (from git:v1)" in (project / "results/nightly/summary.md").read_text()
+
+
+@pytest.mark.parametrize("build, other_build", [("bug:no-dedup", "current"), ("current", "bug:no-dedup")])
+def test_mark_of_a_planted_bug_covers_only_its_upgrade_and_can_be_withdrawn(tmp_path, build, other_build):
+    def judge(**keys):
+        campaign = Campaign("nightly", (Matrix(seeds="1..1", **keys),))
+        runner = FakeRunner(lambda _plan: STALE_FOLLOWER_READ)
+        return run_fake_campaign(tmp_path / "results", runner, campaign, file_folder=tmp_path).groups[0].status
+
+    upgrade = {"builds": (build,), "other_build": other_build}
+    assert judge(**upgrade) == "new"
+    list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), known_="all")
+    assert (judge(), judge(**upgrade)) == ("new", "known")
+    list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), fixed="all")
+    assert judge(**upgrade) == "back"
+
+
+@pytest.mark.parametrize("options, replaced", [((), "build"), (("--tests-other-build",), "other_build")])
+def test_replay_of_a_single_run_replaces_the_first_build_unless_told_otherwise(splitbrain, tmp_path, options, replaced):
+    builds = "--build", "bug:no-dedup", "--other-build", "current", *options
+    splitbrain("run", "--cluster", "sim", "--faults", "version", "--time", "10", "--seed", "1", *builds, cwd=tmp_path)
+    metadata = json.loads((tmp_path / "results/latest/run.json").read_text())
+    assert ("--tests-other-build" in metadata["command"]) == bool(options)
+    splitbrain("replay", "latest", "--build", "bug:vote-twice", cwd=tmp_path)
+    (replay,) = tmp_path.glob("results/replays/*/run.json")
+    assert json.loads(replay.read_text())["plan"][replaced] == "bug:vote-twice"
