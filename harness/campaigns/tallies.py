@@ -33,7 +33,7 @@ from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -484,7 +484,9 @@ class CampaignResults:
 
 
 def _has_started(record: RunResult) -> bool:
-    return record.outcome == Outcome.PASS or any(record.operations.values())
+    """Nodes that have broken an invariant of Raft were running, even if no client had begun."""
+    has_broken_invariant = any(finding.check == Check.INVARIANT for finding in record.findings)
+    return record.outcome == Outcome.PASS or any(record.operations.values()) or has_broken_invariant
 
 
 def _blames_build(record: RunResult) -> bool:

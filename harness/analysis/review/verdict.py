@@ -83,6 +83,11 @@ class Review:
         self.lowered.append(Lowered.of(part.finding, Level.PART, rule, evidence, whole))
 
 
+def _rank_finding(finding: Finding) -> tuple[int, bool]:
+    """An unexplained failure says more than too few operations, but not more than an infrastructure error."""
+    return list(Outcome).index(finding.outcome), not finding.is_failure and finding.outcome != Outcome.INFRASTRUCTURE
+
+
 def review_run(log: RunLog, found: Detections) -> Review:
     """Adds to `log`, which must be the analysis' own copy."""
     crashes = review_crashes(log, found.logged_crashes)
@@ -98,7 +103,7 @@ def review_run(log: RunLog, found: Detections) -> Review:
     unreviewed, review.findings = review.findings, []
     for finding in unreviewed:
         review.add(*blame_machine(log, finding))
-    findings = sorted(review.findings, key=lambda each: (list(Outcome).index(each.outcome), not each.is_failure))
+    findings = sorted(review.findings, key=_rank_finding)
     review.failures = list(dict.fromkeys(convert_violations_to_failure_records([*findings, *review.symptoms])))
     # A crash that was excused is a violation after all if its node has stayed down.
     violations = {(finding.node, compute_finding_signature(finding)) for finding in findings if finding.is_violation}

@@ -84,7 +84,7 @@ def thorough_case(method: str, message: str) -> Any:
             "    def begin(self, nodes):\n        raise OSError('no table')\n",
             "failed: OSError: no table (bad.py:8, in begin)",
         ),
-        thorough_case(
+        pytest.param(
             "    def connect(self, node, nodes):\n        return node.adress\n",
             "write() (right.py:28) gets no response although there is no fault: AttributeError: 'Node' object has no"
             " attribute 'adress' (bad.py:8, in connect)",

@@ -58,6 +58,14 @@ def test_mark_of_an_exit_does_not_pass_a_build_that_never_starts(tmp_path):
     assert (report.results.run_count, report.outcome) == (3, Outcome.INFRASTRUCTURE)
 
 
+def test_invariant_that_breaks_before_the_load_is_no_failed_start(tmp_path):
+    broken = Finding(Outcome.VIOLATION, Check.INVARIANT, "vote-quorum", evidence="n3 leads with 2 votes")
+    write_known_failures(tmp_path / "known.toml", [KnownFailure("vote-quorum")])
+    campaign = Campaign("x", (Matrix(seeds="1..5"),))
+    report = run_fake_campaign(tmp_path, lambda plan, *_: make_result_with_findings(plan, broken), campaign)
+    assert (report.results.run_count, report.outcome, report.broken_builds) == (5, Outcome.PASS, ())
+
+
 def test_one_seed_that_cannot_start_does_not_end_its_combination(tmp_path):
     def run(plan, *_):
         return make_result_with_findings(plan, *[INFRASTRUCTURE_PROBLEM] * (plan.seed == 1))

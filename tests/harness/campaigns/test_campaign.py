@@ -217,7 +217,8 @@ class TestComparisonWithAnotherBuild:
         for name in ("summary.md", "index.html"):
             text = (report.folder / name).read_text()
             assert entry.page in text
-            assert f"{slowdown} times that of" in text
+            low, high = map(int, re.findall(r"p50 is between (\d+).% and (\d+).% slower", text)[0])
+            assert low < 100 * (slowdown - 1) < high
             assert ("Slower: " if outcome == Outcome.VIOLATION else "Nothing failed in") in text
             assert not re.search("· Violation|x: violation", text)
         assert entry.page in (tmp_path / "nights.html").read_text()

@@ -45,7 +45,9 @@ def make_cluster(failing, seconds, since_ns=PAUSE.at):
 
 
 @pytest.mark.sampled(every=3)
-@pytest.mark.parametrize("failing, rule", [(UPDATES, "updates"), ({"append"}, "updates"), (READS | UPDATES, "reads")])
+@pytest.mark.parametrize(
+    "failing, rule", [(UPDATES, "updates"), ({"append"}, "updates"), (READS | UPDATES, "reads/all/unavailable")]
+)
 def test_store_that_never_recovers_is_told_the_wait_and_how_to_raise_it(make_run, failing, rule):
     result = make_run(make_cluster(failing, math.inf), **FAULTS)
     assert compute_violation_signatures(result.findings) == (f"liveness/{rule}",)

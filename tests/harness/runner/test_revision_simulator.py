@@ -79,5 +79,5 @@ def test_replay_distinguishes_buggy_correct_and_incompatible_revisions(tmp_path:
     assert replays[0].same == replays[1].same > 0
     assert replays[2].same == 0
     broken = f"git:{commit_node(('core.py', 'import nothing_of_this_name'))}"
-    with pytest.raises(ClusterError, match="does not support --formats"):
+    with pytest.raises(ClusterError, match=r"does not start: .*nothing_of_this_name"):
         revision_simulator.require_compatible_revision(broken)

@@ -41,7 +41,7 @@ def simulate_search(runs, **fields):
 
 @pytest.fixture(scope="module")
 def long_search():
-    return simulate_search(125)
+    return simulate_search(150)
 
 
 def do_faults_overlap(one, other):

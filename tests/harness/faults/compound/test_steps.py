@@ -157,7 +157,7 @@ def test_random_steps_are_stored_for_a_replay(tmp_path):
 @pytest.mark.thorough
 @pytest.mark.parametrize(
     "stops, marks, has_stopped",
-    [(True, [], True), (True, ["update-happened-twice"], True), (True, ["stale-read"], False), (False, [], False)],
+    [(True, [], True), (True, ["value-from-nowhere"], True), (True, ["stale-read"], False), (False, [], False)],
 )
 def test_run_of_a_search_ends_at_its_first_unmarked_anomaly(tmp_path, stops, marks, has_stopped):
     plan = replace(

@@ -216,7 +216,7 @@ def test_coverage_picture_has_a_symbol_for_every_point_and_fits_the_page(browser
     symbols = page.locator("#search .tile-rows:not(.families) .tile").all_inner_texts()
     assert [symbols.count(symbol) for symbol in "✕✓?"] == [1, 179, 20]
     assert page.locator("#search .families .tile").count() == len(FAULT_KINDS)
-    assert HOSTILE_POINT in page.locator("table.crash-points code").all_text_contents()
+    assert HOSTILE_POINT.replace("\x1b", r"\x1b") in page.locator("table.crash-points code").all_text_contents()
     assert "180 of 200 crash points" in page.inner_text("header")
     assert page.locator("#search img").count() == 0
     assert opened.measure_content_width() <= width
