@@ -192,11 +192,10 @@ def run_store_test(
         name=name,
         strategy=strategy,
         schedule_version=schedule_version,
-        promises=parse_consistency_model(consistency) if consistency else DEFAULT_PLAN.promises,
         stop_at_violation=stop_at_violation,
         skip_adapter_check=skip_adapter_check,
     )
-    spec = _complete_spec(spec, context, nodes, workload, schedule, skip_requests, vary_load)
+    spec = _complete_spec(spec, context, nodes, workload, consistency, schedule, skip_requests, vary_load)
     if seeds is None and budget is None:
         _run_once_and_exit(spec, json=json, with_properties=promises)
     seed_range = range(spec.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
@@ -207,7 +206,14 @@ def run_store_test(
 
 
 def _complete_spec(
-    spec: RunSpec, context: typer.Context, nodes: str, workload: str, schedule: str, skip_requests: str, vary_load: str
+    spec: RunSpec,
+    context: typer.Context,
+    nodes: str,
+    workload: str,
+    consistency: str,
+    schedule: str,
+    skip_requests: str,
+    vary_load: str,
 ) -> RunSpec:
     """Adds the nodes, and the load and the schedule, which may come from the user's files. Validates the spec."""
     node_counts = parse_node_counts(nodes)
@@ -215,6 +221,7 @@ def _complete_spec(
         spec,
         nodes=len(spec.at) or node_counts.total_or(spec.nodes),
         role_counts=node_counts.by_role,
+        promises=parse_consistency_model(consistency) if consistency else DEFAULT_PLAN.promises,
         skip_requests=split_comma_option(skip_requests),
         vary_load=(split_comma_option(vary_load) or (NONE,)) if vary_load else (),
     )

@@ -53,13 +53,11 @@ def test_failover_within_the_timeout_is_the_pause_of_a_pass():
     assert analysis.longest_pause_seconds == pytest.approx(1.5, abs=0.2)
 
 
-@pytest.mark.parametrize(
-    "promise, reason", [(True, "ended before the recovery timeout"), (False, "the adapter allows")]
-)
+@pytest.mark.parametrize("promise, reason", [(True, "too briefly to tell"), (False, "which the adapter allows")])
 def test_fault_that_ends_before_the_timeout_leaves_a_caveat(promise, reason):
     found, analysis = judge(stall(3, 5), (kill(3.1, 5),), promise=promise)
     assert not found
-    assert any(f"which {reason}" in caveat for caveat in analysis.caveats)
+    assert any(reason in caveat for caveat in analysis.caveats)
 
 
 @pytest.mark.parametrize(
