@@ -17,6 +17,7 @@ from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_fault_kind, get_named_kind
+from splitbrain.harness.faults.compound.records import SKIPPED_STEPS_EVIDENCE
 from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
@@ -33,7 +34,7 @@ def list_caveats_for_any_outcome(log: RunLog) -> list[str]:
 
 def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDetector | None = None) -> list[str]:
     caveats = [*list_caveats_for_any_outcome(log), *_describe_unread_roles(log), *_describe_missing_faults(log)]
-    caveats += _describe_unfinished_moves(log)
+    caveats += [*_describe_unfinished_moves(log), *_describe_skipped_steps(log)]
     if reason := log.ending.missed_demand:
         caveats.append(f"the load ended early, since {reason}")
     caveats += _describe_unread_replicas(log)
@@ -124,6 +125,12 @@ def _describe_unfinished_moves(log: RunLog) -> Iterator[str]:
     finished = {log.fault_by_id(step.fault).kind for step in ends if step.evidence["completed"]}
     for move in sorted({log.fault_by_id(step.fault).kind for step in ends} - finished - {STEPS_MOVE}):
         yield f"not tested: the state that compound:{move} aims at, which it never reached"
+
+
+def _describe_skipped_steps(log: RunLog) -> Iterator[str]:
+    for step in log.faults.steps:
+        if skipped := [f"`{each}`" for each in step.evidence.get(SKIPPED_STEPS_EVIDENCE, ())]:
+            yield f"not tested: the steps of {step.fault} that the cluster's state ruled out: {join_with_and(skipped)}"
 
 
 def _has_taken_effect(log: RunLog, fault: Fault) -> bool:

@@ -146,6 +146,7 @@ def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, p
     lines = [
         f"{subject} for {pause.unserved_ns / SECOND:.0f} s while {condition}",
         f"{', '.join(sorted(period.majority))} were up and connected",
+        f"the recovery timeout is {log.max_outage_ns / SECOND:.3g} s",
         pause.describe_requests(),
         ADVICE_RECOVERY_TIMEOUT,
     ]

@@ -52,6 +52,9 @@ async def take_steps(script: Script) -> None:
     verbs = drawer.ways if steps is None else [step.verb for step in steps]
     if lacking := [verb for verb in verbs if verb in REQUESTS and not player.can_send(verb)]:
         raise ClusterError(f"the adapter has no method for the step `{lacking[0]}`; see docs/reference/adapters.md")
+    for step in steps or ():
+        if step.action and step.action not in player.controls.ctx.admin.maintenance_actions:
+            raise ClusterError(f"the adapter has no maintenance action for the step `{step}`")
     if Verb.POWER in verbs and player.controls.ctx.optional_disks:
         script.controls.prepare_power_cut(script.nodes)
     if steps is not None:

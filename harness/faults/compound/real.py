@@ -12,7 +12,7 @@ from splitbrain.harness.faults.admin.reconfiguration import LEAVING, MEMBERS_UNC
 from splitbrain.harness.faults.compound.background_operator import BackgroundOperator
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
-from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE
+from splitbrain.harness.faults.compound.records import FAILOVERS_EVIDENCE, SKIPPED_STEPS_EVIDENCE
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 from splitbrain.harness.faults.context import FaultContext
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
@@ -288,6 +288,8 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
     outcome: Evidence = {"effective": script.verified, "completed": ran_to_end and bool(script.verified)}
     if failovers := ctx.failover_seconds[earlier_failover_count:]:
         outcome[FAILOVERS_EVIDENCE] = [round(seconds, 3) for seconds in failovers]
+    if script.skipped_steps:
+        outcome[SKIPPED_STEPS_EVIDENCE] = script.skipped_steps
     lifecycle.report_phase(phase, **outcome)
     if has_changed_members:
         reconfiguration = controls.operator.reconfiguration

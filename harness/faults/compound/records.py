@@ -13,6 +13,7 @@ from splitbrain.harness.faults.fault_type import InvalidParameter
 from splitbrain.harness.util.msgspec_race_workaround import make_struct_decoding_thread_safe
 
 FAILOVERS_EVIDENCE = "failover_seconds"  # the key of the failovers that a compound fault has measured
+SKIPPED_STEPS_EVIDENCE = "skipped_steps"
 MAX_FAILOVER_SECONDS = 3600
 SICKNESS_EVIDENCE = "sick_leader"  # the key of a `Sickness`
 CONTROL_EVIDENCE = "served_without_sick_leader"

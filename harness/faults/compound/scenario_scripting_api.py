@@ -97,6 +97,7 @@ class Script:
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.lines: list[str] = []
+        self.skipped_steps: list[str] = []  # of the given simple steps
         # Maps each kind of fault that this script has checked, such as "partition", to whether it was seen to take
         # effect.
         self.verified: dict[str, bool] = {}

@@ -64,7 +64,10 @@ class StepPlayer:
     async def replay(self, step: SimpleStep) -> None:
         if step.part and self._names[step.nodes[0]] in self.healthy:
             await self._cast(step.nodes[0], step.part)
-        await self.play(step._replace(nodes=tuple(self._names[name] for name in step.nodes)))
+        cast = step._replace(nodes=tuple(self._names[name] for name in step.nodes))
+        if self._is_ruled_out(cast):
+            self.script.skipped_steps.append(str(step))
+        await self.play(cast)
 
     async def _cast(self, name: str, part: str) -> None:
         """Gives the name to a node with that part. Of the followers, it prefers one that no step has named yet."""
@@ -81,6 +84,8 @@ class StepPlayer:
     async def play(self, step: SimpleStep) -> None:
         """Skips a step that the earlier ones rule out."""
         self.played.append(step)
+        if self._is_ruled_out(step):
+            return
         match step.verb:
             case verb if verb in WAYS_OUT:
                 self._take_out(verb, step.nodes[0])
@@ -88,7 +93,7 @@ class StepPlayer:
                 for node in filter(self.out.__contains__, step.nodes):
                     del self.out[node]
                     self.script.undo(self._injections.pop(node))
-            case Verb.WRITE | Verb.CHECK if self.has_majority:
+            case Verb.WRITE | Verb.CHECK:
                 await self._demand(step.updates)
             case Verb.OFFER:
                 await demand_service(self.script, Demand(step.nodes, step.updates, is_offer=True))
@@ -99,10 +104,22 @@ class StepPlayer:
             case verb if verb in REQUESTS:
                 self._send_request(step)
 
+    def _is_ruled_out(self, step: SimpleStep) -> bool:
+        match step.verb:
+            case verb if verb in WAYS_OUT:
+                return step.nodes[0] not in self.healthy
+            case Verb.BACK:
+                return self.out.keys().isdisjoint(step.nodes)
+            case Verb.WRITE | Verb.CHECK:
+                return not self.has_majority
+            case Verb.REMOVE:
+                return not self.can_remove(step.nodes[0])
+            case Verb.ADD:
+                return step.nodes[0] != self.removed or bool(self.out)
+        return False
+
     def _take_out(self, verb: Verb, node: str) -> None:
         script = self.script
-        if node not in self.healthy:
-            return
         ways: dict[Verb, Callable[[str], ActiveInjection]] = {
             Verb.CUT: script.cut_off,
             Verb.HOLD: script.isolate,
@@ -133,8 +150,7 @@ class StepPlayer:
             requests = {node: partial(admin.take_snapshot, node) for node in step.nodes}
         else:
             text = f"run `{step.action}`"
-            nodes = step.nodes if step.action in admin.maintenance_actions else ()
-            requests = {node: partial(admin.run_maintenance_action, node, step.action, seconds) for node in nodes}
+            requests = {node: partial(admin.run_maintenance_action, node, step.action, seconds) for node in step.nodes}
         for node, send in requests.items():
             start = steps.begin(Effect.ADMIN, [node], f"{node} was asked to {text}", fault_type=REQUESTS[step.verb])
             sent_seconds, is_done = self.script.elapsed_seconds, send()
@@ -153,22 +169,21 @@ class StepPlayer:
     async def _change_members(self, step: SimpleStep) -> None:
         """A change that is still pending could take effect at any time, so it ends the script."""
         script, steps, node = self.script, self.controls.steps, step.nodes[0]
-        if step.verb is Verb.REMOVE and self.can_remove(node):
+        removal = self._removal
+        if removal is None:
             text = f"{node} was asked to leave the cluster"
             start = steps.begin(Effect.ADMIN, [node], text, fault_type=REQUESTS[Verb.REMOVE])
             self.removed, self._removal = node, (self.controls.remove_member(node), start)
             voters = script.other_nodes(node)
-        elif step.verb is Verb.ADD and self._removal and node == self.removed and not self.out:
-            self._removal[0].undo()
-            voters = script.nodes
         else:
-            return
+            removal[0].undo()
+            voters = script.nodes
         try:
             await script.wait_for_voters(voters)
         except ScriptAbortedError:
             await self._demand(1)
             raise
         script.verified["members"] = True
-        if step.verb is Verb.ADD:
-            steps.end(self._removal[1])
+        if removal:
+            steps.end(removal[1])
             self.removed, self._removal = "", None

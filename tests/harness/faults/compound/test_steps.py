@@ -1,6 +1,5 @@
 """Tests on real nodes that simple steps find a store that is stuck while a majority is up, and accuse no other."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -14,6 +13,7 @@ from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.driver.demands import EARLY_CHECK, NOT_COMPARED
 from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.faults.compound.simple_steps import parse_step
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.story import tell_story
@@ -62,6 +62,11 @@ def leaderless(tmp_path_factory):
 
 def test_outage_violates_the_promise_although_the_store_recovers_after_the_fault(leaderless):
     assert judge(leaderless)[0] == {"liveness/outage/without-leader": Outcome.VIOLATION}
+
+
+def test_outage_states_the_timeout_that_it_has_missed(leaderless):
+    (finding,) = select_failures(analyze_run(leaderless).findings).values()
+    assert f"the recovery timeout is {leaderless.max_outage_ns / SECOND:g} s" in finding.evidence
 
 
 @pytest.mark.parametrize(
@@ -113,6 +118,22 @@ def test_step_that_the_adapter_cannot_play_fails_its_fault(tmp_path):
     assert "no method for the step `snapshot`" in str([*analysis.findings, *analysis.caveats])
 
 
+def test_misspelled_maintenance_action_fails_its_fault(tmp_path):
+    steps = ("write 1", "maintain n1 compact", "maintain n1 compcat")
+    analysis = analyze_run(play(tmp_path, steps, "correct", adapter="StuckWithMaintenance"))
+    assert analysis.outcome != Outcome.PASS
+    assert "no maintenance action for the step `maintain n1 compcat`" in str([*analysis.findings, *analysis.caveats])
+
+
+def test_given_steps_that_were_skipped_leave_a_caveat(tmp_path):
+    steps = ("write 1", "back n2", "pause n1", "kill n1", "pause n2", "write 2", "back n1 n2", "write 3")
+    failures, caveats = judge(play(tmp_path, steps, "correct"))
+    assert not failures
+    assert [each for each in caveats if "ruled out" in each] == [
+        "not tested: the steps of compound-1 that the cluster's state ruled out: `back n2`, `kill n1` and `write 2`"
+    ]
+
+
 def test_check_of_unreadable_replicas_leaves_a_caveat(tmp_path):
     log = play(tmp_path, ("write 1", "check"), "correct", adapter="StuckWithUnreadableState")
     assert NOT_COMPARED in judge(log)[1]
@@ -127,7 +148,7 @@ def test_correct_store_passes_and_states_its_failover(tmp_path):
     log = play(tmp_path, (*MISSED_UPDATE, *FAILOVER), "correct", adapter="StuckWithState")
     analysis = analyze_run(log)
     assert analysis.outcome == Outcome.PASS
-    assert EARLY_CHECK not in analysis.caveats
+    assert not any(each == EARLY_CHECK or "ruled out" in each for each in analysis.caveats)
     assert 0 < analysis.longest_pause_seconds < 4
 
 
@@ -149,8 +170,8 @@ def test_random_steps_are_stored_for_a_replay(tmp_path):
     plan = replace(PLAN, seconds=10.0, faults=("compound:steps",), out=str(tmp_path))
     result = run_plan(plan, SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS
-    first = json.loads(Path(result.run, "schedule.json").read_text())[0]
-    verbs = {parse_step(text, NODES).verb for text in first["parameters"]["steps"]}
+    first = load_run_or_scenario_to_replay(tmp_path, result.run).scenario.faults[0]
+    verbs = {parse_step(text, NODES).verb for text in first.parameters["steps"]}
     assert verbs > {"check", "write", "back"}
 
 

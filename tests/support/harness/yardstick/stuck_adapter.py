@@ -22,3 +22,10 @@ class StuckWithState(Stuck):
 class StuckWithUnreadableState(StuckWithState):
     def local_state(self, node):
         return http_request(node, "POST", "/state", {}).json if node.name != "n3" else None
+
+
+class StuckWithMaintenance(Stuck):
+    maintenance = ("compact",)
+
+    def compact(self, node):
+        return http_request(node, "POST", "/state", {}).json is not None
