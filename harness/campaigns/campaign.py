@@ -23,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, hash_source_files
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, BrokenNodeError, hash_source_files
 from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
 from splitbrain.harness.adapters.preparation.git_builds import BuildError
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
@@ -262,7 +262,7 @@ def _inspect_stores(cells: Sequence[Cell], progress: ProgressReporter) -> dict[S
         system, build, cluster, options = key
         try:
             stores[key] = inspect_code_under_test(system, build, cluster, progress.print_message, options)
-        except BuildError:  # Its runs report that, and the other stores are still tested.
+        except (BuildError, BrokenNodeError):  # Its runs report that, and the other stores are still tested.
             stores[key] = NOT_BUILT
     return stores
 

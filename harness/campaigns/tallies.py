@@ -39,7 +39,7 @@ from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.util.errors import CANNOT_BE_BUILT, DOES_NOT_START, IMAGE_NOT_BUILT
+from splitbrain.harness.util.errors import CANNOT_BE_BUILT, blames_build
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
@@ -279,10 +279,10 @@ class CampaignResults:
         identity = result.record.identify_tested_build(self.cells[result.cell].plan)
         verdicts = self.verdicts.setdefault((result.cell, identity), Counter())
         seen = result.record.observation or Observation("", ConditionSet())
-        is_cut_short = not (seen.is_complete and _has_started(result.record))
         self._count_start(tally, result)
         for row in result.rows:
             signatures = tuple(self.targets[result.cell].prefix + name for name in row.signatures)
+            is_cut_short = not seen.is_complete or _was_stopped(row, self.cells[result.cell].plan.seconds)
             verdicts[RunVerdict(row.classification.is_judged, signatures, seen.avoided, is_cut_short)] += 1
             tally.outcomes[row.outcome] += 1
             tally.classes[row.classification] += 1
@@ -489,11 +489,14 @@ def _has_started(record: RunResult) -> bool:
     return record.outcome == Outcome.PASS or any(record.operations.values()) or has_broken_invariant
 
 
+def _was_stopped(row: SeedResult, planned_seconds: float) -> bool:
+    """A simulation ends at the first invariant that breaks."""
+    return row.outcome != Outcome.PASS and (not any(row.operations) or 0 < row.simulated_seconds < planned_seconds)
+
+
 def _blames_build(record: RunResult) -> bool:
     """Trouble of the machine may pass, and is no commit's fault."""
-    words = CANNOT_BE_BUILT, IMAGE_NOT_BUILT, DOES_NOT_START
-    is_named = any(each in reason for reason in record.reasons[:1] for each in words)
-    return is_named or any(finding.is_failure for finding in record.findings)
+    return any(map(blames_build, record.reasons[:1])) or any(finding.is_failure for finding in record.findings)
 
 
 def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:

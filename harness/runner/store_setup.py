@@ -20,7 +20,7 @@ from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.runner.footprint import announce_probe
 from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function
 from splitbrain.harness.simenv.environment_parameters import Conditions
-from splitbrain.harness.util.errors import CANNOT_BE_BUILT, IMAGE_NOT_BUILT, IN_BUILD, UsageError
+from splitbrain.harness.util.errors import IN_BUILD, UsageError, blames_build
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
 
@@ -64,7 +64,7 @@ def _prepare_builds(
                 plan.system, build, settings, progress.print_message, plan.options, varied_options, role_counts
             )
         except (UsageError, ClusterError) as error:
-            if plan.other_build and any(words in str(error) for words in (CANNOT_BE_BUILT, IMAGE_NOT_BUILT)):
+            if plan.other_build and blames_build(str(error)):
                 error.args = (f"{IN_BUILD.format(build)}{error}",)
             raise
 

@@ -37,3 +37,7 @@ def require_known_name(kind: str, name: str, known_names: Collection[str], liste
     else:
         hint = f"known: {', '.join(sorted(listed or known_names))}"
     raise UsageError(f"unknown {kind} {name!r}; {hint}")
+
+
+def blames_build(message: str) -> bool:
+    return any(words in message for words in (CANNOT_BE_BUILT, IMAGE_NOT_BUILT, DOES_NOT_START))

@@ -73,6 +73,10 @@ NODE_QUERY_TIMEOUT_SECONDS = 30
 DIGEST_LENGTH = 12
 
 
+class BrokenNodeError(ClusterError):
+    """A build's node fails before it has read its options."""
+
+
 class NodeBuild(msgspec.Struct, frozen=True):
     """A version of the built-in store's node, with everything that is needed to start it.
 
@@ -354,7 +358,7 @@ def _query_node_program(build: NodeBuild, option: str) -> str:
     except subprocess.TimeoutExpired:
         return ""
     if process.returncode and process.stderr.startswith("Traceback"):
-        raise ClusterError(f"the node of {build.name} {DOES_NOT_START}: {process.stderr.splitlines()[-1]}")
+        raise BrokenNodeError(f"the node of {build.name} {DOES_NOT_START}: {process.stderr.splitlines()[-1]}")
     return process.stdout
 
 

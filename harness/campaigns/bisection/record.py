@@ -123,6 +123,11 @@ class Bisection(msgspec.Struct, frozen=True):
         return self.state == BisectionState.UNFINISHED or self.search.merge is not None
 
     @property
+    def is_rise(self) -> bool:
+        """Whether its commit has only made the failure more frequent."""
+        return self.answer.is_rise or self.search.follows_rise or self.status == GroupStatus.RISEN
+
+    @property
     def may_fail_anywhere(self) -> bool:
         """Whether good commits have the failure too, only less often. A busy machine can cause an unexplained one."""
         return self.status == GroupStatus.RISEN or self.is_unexplained
@@ -144,15 +149,14 @@ class Bisection(msgspec.Struct, frozen=True):
             return self.describe()
         if not self.suspects or not is_likelier_than_rest(self.suspects[0].probability):
             return "its commit is not known yet"
-        first, change = self.suspects[0], "more frequent since" if self.status == GroupStatus.RISEN else "since"
+        first, change = self.suspects[0], "more frequent since" if self.is_rise else "since"
         return f"probably {change} {first.label}: {first.chance} likely, but more runs must confirm it"
 
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure."""
         commit_range = f"{self.good[:SHORT_HASH_LENGTH]}..{self.bad[:SHORT_HASH_LENGTH]}"
         if self.state == BisectionState.FOUND:
-            is_rise = self.answer.is_rise or self.status == GroupStatus.RISEN
-            template = "{} made it more frequent" if is_rise else "since {}"
+            template = "{} made it more frequent" if self.is_rise else "since {}"
             return self.conclusion.describe_answer(
                 f"beyond {self.limit} {template}" if self.limit else template, self.runs
             )

@@ -192,8 +192,8 @@ class SubjectFinder:
         is_seen = failure.life.is_seen_tonight(failure.period)
         if failure.is_over:
             return None
-        stored = failure.period.find_bisection(is_rise=failure.state is State.RISEN)
-        if stored and failure.state is State.RISEN:  # The answer for an accepted rise says nothing about another.
+        stored = failure.stored_bisection
+        if stored and failure.state is State.RISEN:  # It says nothing about a rise in another combination.
             has_risen = any(self._combinations[each.cell] == stored.bisection.combination for each in buckets)
             stored = stored if has_risen else None
         if stored and (previous := self._carry_over(stored.bisection, self._folder.parent / stored.folder)):
@@ -286,8 +286,9 @@ class SubjectFinder:
 
 def _is_urgent(failure: FailureState) -> bool:
     """Whether it has just made the night red, whatever further runs show. Those could still refute a rise."""
-    is_news = failure.state in {State.NEW, State.BACK, State.BACK_AFTER_FIX} and not failure.group.is_unexplained
-    return is_news and sum(each.failed for each in failure.tonight) >= URGENT_SIGHTINGS
+    is_news = failure.state.fails_night and failure.state is not State.RISEN and failure.period.night_count == 1
+    failed = sum(each.failed for each in failure.tonight)
+    return is_news and not failure.group.is_unexplained and failed >= URGENT_SIGHTINGS
 
 
 def select_exceeded_limits(comparison: ComparedBuilds) -> dict[str, float]:

@@ -12,6 +12,7 @@ of 20. That is Fisher's exact test, which allows for how little a few failures s
 | after convincing ones, or after any if it had been marked as fixed | a new period |
 | in a combination that had stayed clean beyond chance while others failed | a new period beside the other one |
 | from which a bisection has found the clean builds to have the failure too | the same period after all |
+| in a combination that then stays clean beyond chance while others fail | a period of its own, which is gone |
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
+from operator import attrgetter
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
@@ -148,35 +150,31 @@ class Period:
 
     @property
     def runs_during(self) -> list[NightRuns]:
-        return list(self.select(self.first.number - 1, self.last.number + 1, self.combinations))
+        """Leaves out those in which another period had the failure."""
+        own = set(map(id, self.sightings))
+        during = self.select(self.first.number - 1, self.last.number + 1, self.combinations)
+        return [each for each in during if not each.group or id(each) in own]
 
     @cached_property
     def _rates(self) -> dict[str, Rate]:
         return self.count_by_combination()
 
-    @cached_property
-    def cleared(self) -> list[str]:
-        """The combinations from which it has gone while it stayed in others, as when one of two bugs is fixed."""
-        cleared = []
-        for name in self.combinations:
-            numbers = [each.number for each in self.sightings if each.combination == name]
-            during = list(self.select(numbers[0] - 1, numbers[-1] + 1, [name]))
-            rate = Rate(sum(each.failed for each in during), sum(each.able for each in during))
-            after = [each for each in self.select(numbers[-1], self.last.number + 1, [name]) if not each.group]
-            if _compute_chance(after, {name: rate}) < MAX_CHANCE_OF_GAP:
-                cleared.append(name)
-        return cleared
+    def find_origin(self) -> StoredBisection | None:
+        return next((each for each in reversed(self.bisections) if each.bisection.status != GroupStatus.RISEN), None)
 
-    def find_bisection(self, *, is_rise: bool = False) -> StoredBisection | None:
-        """That of a cleared combination says nothing about what is left."""
-        own = (each for each in self.bisections if (each.bisection.status == GroupStatus.RISEN) == is_rise)
-        own = (each for each in own if each.bisection.combination not in self.cleared)
-        if is_rise:  # One from before a night at the usual rate was about an earlier rise.
-            usual = (each.number for each in self.sightings if each.group and each.group.status != GroupStatus.RISEN)
-            last_usual = max(usual, default=-1)
-            folders = {each.night.folder for each in self.sightings if each.number > last_usual}
-            own = (each for each in own if each.folder in folders)
-        return next(reversed(list(own)), None)
+    def find_rise(self, *, is_new: bool) -> StoredBisection | None:
+        """Returns the bisection of the rise that still lasts. If it `is_new`, no night since may have accepted it."""
+        usual = (each.number for each in self.sightings if each.group and each.group.status != GroupStatus.RISEN)
+        start_after = max(usual, default=-1) if is_new else -1
+        rises = (each for each in reversed(self.bisections) if each.bisection.status == GroupStatus.RISEN)
+        return next((each for each in rises if each.first_night > start_after and self._has_kept_rate(each)), None)
+
+    def _has_kept_rate(self, stored: StoredBisection) -> bool:
+        """Otherwise the rise has been undone, or another has followed it."""
+        runs = list(self.select(stored.first_night - 1, math.inf, [stored.bisection.combination]))
+        first = max((each for each in runs if each.number == stored.first_night), key=attrgetter("failed"))
+        later = (each for each in _drop_build(runs, first.build) if each.number > first.number)
+        return not any(_is_clearly_higher(first, each) or _is_clearly_higher(each, first) for each in later)
 
     def select(self, after: int, before: float, combinations: Iterable[str]) -> Iterator[NightRuns]:
         names = set(combinations)
@@ -187,11 +185,20 @@ class Period:
         return [each for each in selected if not self._is_failing_build(each.build)]
 
     def count_by_combination(self) -> dict[str, Rate]:
-        """A kept scenario also has the runs with which `shrink` has measured its rate."""
+        """A kept scenario also has the runs with which `shrink` has measured its rate.
+
+        A rise may be another bug, so only the nights before it count.
+        """
         kept = (each for each in self.timeline if each.runs.reproduces in self.group.all_signatures)
         rates = {each.combination: Rate(*each.runs.recurrence) for each in kept}
-        during = self.runs_during
-        for name in self.combinations:
+        for name in rates.keys() - self.combinations:  # One that passes beside the failure is about another bug.
+            beside = self.select(self.first.number - 1, self.last.number + 1, [name])
+            if _is_convincing((each for each in beside if not each.group), {name: rates[name]}):
+                del rates[name]
+        risen = (each.number for each in self.sightings if each.group and each.group.status == GroupStatus.RISEN)
+        end = next(risen, math.inf)
+        during = [each for each in self.runs_during if each.number < end or end == self.first.number]
+        for name in dict.fromkeys(each.combination for each in during if each.group):
             own, earlier = [each for each in during if each.combination == name], rates.get(name, Rate(0, 0))
             failed, runs = sum(each.failed for each in own), sum(each.able for each in own)
             rates[name] = Rate(earlier.failed + max(1, failed), earlier.runs + max(1, runs))
@@ -207,6 +214,8 @@ def split_into_periods(
     older = {each.first_night for each in bisections if each.bisection.state == BisectionState.OLDER}
     periods: list[Period] = []
     for sighting in (each for each in timeline if each.group):
+        if sighting.number not in older:
+            periods += _split_off_cleared(periods, sighting.combination, sighting.number)
         ended = [
             each
             for each in periods
@@ -222,7 +231,25 @@ def split_into_periods(
             start_after = max((each.last.number for each in periods if each not in going_on), default=-1)
             periods.append(period := Period(mark, timeline, start_after=start_after))
         period.sightings.append(sighting)
+    for name in dict.fromkeys(each.combination for each in timeline if each.group):
+        periods += _split_off_cleared(periods, name, math.inf)
     return periods
+
+
+def _split_off_cleared(periods: Sequence[Period], combination: str, before: float) -> list[Period]:
+    """Moves the combination's sightings out of each period that has gone on without it, and returns them as periods."""
+    parts = []
+    for period in periods:
+        own = [each for each in period.sightings if each.combination == combination]
+        end = min(period.last.number + 1, before)
+        if not own or own[-1].number + 1 >= end:
+            continue
+        part = replace(period, sightings=own, bisections=[])
+        clean = part.list_clean(part.last.number, end, [combination])
+        if _compute_chance(clean, part.count_by_combination()) < MAX_CHANCE_OF_GAP:
+            period.sightings = [each for each in period.sightings if each.combination != combination]
+            parts.append(part)
+    return parts
 
 
 def _has_ended(period: Period, sighting: NightRuns) -> bool:
@@ -242,7 +269,19 @@ def _has_ended(period: Period, sighting: NightRuns) -> bool:
 def _has_spared(period: Period, sighting: NightRuns) -> bool:
     """Returns whether the sighting's combination has lacked the failure while the period's had it."""
     during = period.select(period.first.number - 1, sighting.number, [sighting.combination])
-    return _is_convincing(_drop_build(during, sighting.build), sighting.rates)
+    return _is_convincing(_drop_build((each for each in during if not each.group), sighting.build), sighting.rates)
+
+
+def _is_clearly_higher(one: NightRuns, other: NightRuns) -> bool:
+    """Returns whether the first rate is more than twice the other, and higher beyond chance."""
+    if one.failed * other.able <= 2 * other.failed * one.able:
+        return False
+    runs, failed = one.able + other.able, one.failed + other.failed
+    chances = (
+        _log_binomial(one.able, count) + _log_binomial(other.able, failed - count) - _log_binomial(runs, failed)
+        for count in range(one.failed, min(one.able, failed) + 1)
+    )
+    return sum(map(math.exp, chances)) < MAX_CHANCE
 
 
 def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> bool:
@@ -258,6 +297,10 @@ def _compute_chance(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> fl
         total = runs + clean_counts[name]
         log_chance += _log_falling_factorial(runs, failed) - _log_falling_factorial(total, failed)
     return math.exp(log_chance)
+
+
+def _log_binomial(n: int, k: int) -> float:
+    return _log_falling_factorial(n, k) - math.lgamma(k + 1)
 
 
 def _log_falling_factorial(n: int, k: int) -> float:

@@ -6,13 +6,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect, describe_suspects
 from splitbrain.harness.campaigns.bisection.record import Bisection
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.history.lives import Life
-from splitbrain.harness.campaigns.history.periods import NightRuns, Period
+from splitbrain.harness.campaigns.history.periods import NightRuns, Period, StoredBisection
 from splitbrain.harness.campaigns.known_failures import TriageStatus
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -79,7 +81,14 @@ class FailureState(NamedTuple):
         return self.state is State.GONE or (self.is_marked_fixed and self.state is State.UNSEEN)
 
     @property
+    def is_partly_gone(self) -> bool:
+        """Whether it is gone, but a failure that looks the same is not."""
+        return self.state is State.GONE and not all(each.is_gone for each in self.life.current_periods)
+
+    @property
     def label(self) -> str:
+        if self.is_partly_gone:
+            return "Partly gone"
         return "Fixed" if self.state is State.GONE and self.is_marked_fixed else self.state
 
     @property
@@ -90,12 +99,23 @@ class FailureState(NamedTuple):
         return "pass" if self.state is State.GONE else "infrastructure"
 
     @property
+    def stored_bisection(self) -> StoredBisection | None:
+        """That of the rise if the night is red for one, and otherwise that of the failure's origin."""
+        return self.period.find_rise(is_new=True) if self.state is State.RISEN else self.period.find_origin()
+
+    @property
     def bisection(self) -> Bisection | None:
-        stored = self.period.find_bisection(is_rise=self.state is State.RISEN)
+        stored = self.stored_bisection
         if stored is None and self.state is State.KNOWN:  # A rise that was accepted, or is not as clear tonight
-            rises = (each.bisection for each in reversed(self.period.bisections) if each.bisection.culprit)
-            return next((each for each in rises if each.combination not in self.period.cleared), None)
-        return stored.bisection if stored else None
+            rise = self.period.find_rise(is_new=False)
+            stored = rise if rise and rise.bisection.culprit else None
+        return self.update_outlook(stored.bisection) if stored else None
+
+    def update_outlook(self, bisection: Bisection) -> Bisection:
+        """A night says how its bisection goes on, but a mark may have changed that since."""
+        if self.state is State.AWAITING and bisection.state == BisectionState.UNFINISHED:
+            return replace(bisection, reason="it goes on only if the failure comes again")
+        return bisection
 
     @property
     def culprit(self) -> Suspect | None:
@@ -166,22 +186,15 @@ class FailureState(NamedTuple):
             return self.bisection.summarize()
         if self.state is State.RISEN:
             return "".join(self.group.differences[-1:])
-        return "; ".join([self.describe_start()[0], *self._describe_cleared()])
-
-    def _describe_cleared(self) -> list[str]:
-        cleared = self.period.cleared
-        return [f"gone from {'; '.join(cleared)}, but not from the other runs"] if cleared else []
+        return self.describe_start()[0]
 
     def describe_origin(self) -> list[str]:
         """A bisection that has any result says more than the nights."""
         bisection = self.bisection
         if bisection is None:
-            return [*self.describe_start(), *self._describe_cleared()]
+            return self.describe_start()
         omitted = (f"also left: {each}" for each in bisection.omitted_commits)
-        summary = bisection.describe()
-        if self.state is State.AWAITING and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
-            summary = f"its bisection goes on only if it fails again: {describe_suspects(bisection.suspects)}"
-        return [*(() if has_result(bisection) else self.describe_start()), summary, *omitted]
+        return [*(() if has_result(bisection) else self.describe_start()), bisection.describe(), *omitted]
 
     def describe_start(self) -> list[str]:
         period = self.period
@@ -203,6 +216,8 @@ class FailureState(NamedTuple):
             since = self._format_night(convincing[0], [convincing[0].build])
             before, after = count_failed(period.runs_during), _count_able(clean)
             parts = [f"gone since {since}: it was in {before}, and in none of {after} after that"]
+            if self.is_partly_gone and period in self.life.current_periods:
+                parts.append("other runs still have a failure that looks the same")
             if period.last.build and period.last.build == convincing[0].build:
                 parts.append("the build has the same name as before")
             if unrun := [name for name in period.combinations if all(each.combination != name for each in clean)]:
@@ -253,7 +268,7 @@ def list_events(life: Life) -> Iterator[str]:
             if failure.is_over and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
                 yield f"its bisection stopped when it stayed away: {describe_suspects(bisection.suspects)}"
             else:
-                yield bisection.describe()
+                yield failure.update_outlook(bisection).describe()
         if not life.is_seen_tonight(period):
             fixes = failure.fixes if period is not life.periods[-1] else None  # The page lists those of the last one.
             yield failure.describe_end() + (f"; commits in between: {fixes.describe()}" if fixes else "")

@@ -56,12 +56,16 @@ def suggest_steps(night_folder: Path, failure: FailureState) -> list[Step]:
     group, state = failure.group, failure.state
     triage = [PROGRAM, "triage", relative_to_cwd(night_folder)]
     if state is State.GONE:
-        return [] if failure.is_marked_fixed else [Step("Mark as fixed", shlex.join([*triage, "--fixed", group.id]))]
+        if failure.is_marked_fixed or failure.is_partly_gone:  # Its id also stands for the part that is left.
+            return []
+        return [Step("Mark as fixed", shlex.join([*triage, "--fixed", group.id]))]
     run = night_folder.parent / group.run
     path = relative_to_cwd(run) if group.run and run.is_dir() else ""
     steps = suggest_steps_of_bisection(failure.bisection)
     can_bisect = path and group.commit_range and group.is_primary and not group.is_unexplained
-    if not has_result(failure.bisection) and not steps and can_bisect and group.commit_range:
+    # The example may be from the other period of two, which the range does not fit.
+    has_twin = any(each is not failure.period and each.group is group for each in failure.life.current_periods)
+    if not has_result(failure.bisection) and not steps and can_bisect and group.commit_range and not has_twin:
         good, bad = (commit[:SHORT_HASH_LENGTH] for commit in group.commit_range)
         steps.append(
             Step("Find the commit", shlex.join([PROGRAM, "bisect", "--good", good, "--bad", bad, "--run", path]))

@@ -5,11 +5,16 @@ import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from splitbrain.harness.adapters.builtin import builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.runner.store_setup import prepare_plan_adapter
+from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness import failing_store
 from tests.support.harness.fake_campaign import INFRASTRUCTURE_PROBLEM, make_result_with_findings, run_fake_campaign
 from tests.support.harness.scripted_bisection import commit_all, create_repository
@@ -114,3 +119,20 @@ def test_night_ends_early_with_the_error_and_the_commits(tmp_path, splitbrain, l
     page = Path(night["campaign"], "index.html").read_text().partition("</style>")[2].partition("</section>")[0]
     for text in (title, error, "Break &lt;it&gt;", "1 commit earlier"):
         assert text in page
+
+
+def test_revision_of_the_built_in_store_that_does_not_start_is_blamed_in_an_upgrade(tmp_path, monkeypatch):
+    query = builds._query_node_program
+
+    def query_broken_head(build, option):
+        if build.name == "git:HEAD":
+            build = replace(build, argv=(build.argv[0], "-c", "import nothing_here"))
+        return query(build, option)
+
+    def prepare(plan, *_):
+        prepare_plan_adapter(plan, default_simulator_parameters(plan), SilentProgress())
+
+    monkeypatch.setattr(builds, "_query_node_program", query_broken_head)
+    matrix = Matrix(seeds="1..4", builds=("git:HEAD~0",), other_build="git:HEAD")
+    (broken,) = run_fake_campaign(tmp_path, prepare, Campaign("n", (matrix,), bisect=False)).broken_builds
+    assert ("nothing_here" in broken.error, broken.is_fixed) == (True, False)

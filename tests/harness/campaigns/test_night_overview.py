@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisections
 from splitbrain.harness.campaigns.campaign_outcome import derive_night_lives, summarize_failure_groups
@@ -242,5 +243,53 @@ def test_marking_a_failure_as_fixed_promises_no_further_bisection(tmp_path, spli
     write_bisections(report.folder, [replace(bisection, reason="the next night goes on")])
     assert "the next night goes on" in splitbrain("triage", cwd=tmp_path).stdout
     marked = splitbrain("triage", "--fixed", "all", cwd=tmp_path).stdout
-    assert "the next night goes on" not in marked
-    assert "goes on only if it fails again" in marked
+    (page,) = tmp_path.glob("results/nightly+failures/*.html")
+    for text in (marked, page.read_text()):
+        assert "the next night goes on" not in text
+        assert "goes on only if the failure comes again" in text
+
+
+def test_commit_that_only_made_a_failure_frequent_is_not_its_origin(tmp_path):
+    report = play_night(tmp_path, COMMIT_C, 3)
+    found = trace_to(report, "stale-read/follower", COMMIT_B)
+    write_bisections(report.folder, [replace(found, answer=replace(found.answer, is_rise=True))])
+    write_campaign_outputs(report)
+    nights = (tmp_path / "results/nights.html").read_text()
+    assert "More frequent since bbbb" in nights
+    assert "Since bbbb" not in nights
+
+
+def play_two_faults(folder, commit, **failing):
+    fake = FakeRunner(lambda plan: [STALE_FOLLOWER_READ] if plan.seed <= failing.get(plan.faults[0], 0) else None)
+
+    def run(*arguments):
+        return replace(fake(*arguments), build_identity=BuildIdentity(commit=commit))
+
+    campaign = Campaign("nightly", (Matrix(seeds="1..10", faults=("kill", "partition")),), bisect=False)
+    return run_fake_campaign(folder / "results", run, campaign, file_folder=folder)
+
+
+def test_no_advice_marks_a_failure_as_fixed_while_its_twin_is_there(tmp_path):
+    play_two_faults(tmp_path, COMMIT_A, kill=8)
+    both = play_two_faults(tmp_path, COMMIT_B, kill=8, partition=8)
+    assert " bisect " not in read_first_screen(both), "the example may be that of the older twin"
+    list_or_mark_campaign_failures(results=str(tmp_path / "results"), known_="all")
+    lead = build_overview(play_two_faults(tmp_path, COMMIT_C, partition=8)).lead
+    assert (lead.title.partition(":")[0], lead.steps) == ("Partly gone", [])
+    assert "--fixed" in build_overview(play_two_faults(tmp_path, "d" * 40)).lead.steps[0].command
+
+
+@pytest.mark.parametrize(
+    "fields, is_gone",
+    [({"operations": {}}, False), ({"simulated_seconds": 1.0}, False), ({"simulated_seconds": 40.0}, True)],
+)
+def test_runs_that_an_invariant_has_stopped_do_not_show_another_failure_gone(tmp_path, fields, is_gone):
+    play_night(tmp_path, COMMIT_A, 4)
+    fake = FakeRunner(lambda _: VIOLATION_BY_BUG["bug:vote-twice"])
+
+    def run(*arguments):
+        return replace(fake(*arguments), build_identity=BuildIdentity(commit=COMMIT_B), **fields)
+
+    campaign = Campaign("nightly", (Matrix(seeds="1..6", faults=("partition",)),), bisect=False)
+    report = run_fake_campaign(tmp_path / "results", run, campaign, file_folder=tmp_path)
+    assert ("Gone" in [each.state for each in build_overview(report).failures]) == is_gone

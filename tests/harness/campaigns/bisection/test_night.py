@@ -309,6 +309,16 @@ def test_second_rise_does_not_inherit_the_commit_of_the_first(project, monkeypat
     assert project.find_culprit(project.play(12, 40, time="4h", matrix=matrix)) == 11
 
 
+def test_failure_that_is_back_shortens_only_its_first_night(project):
+    project.play(0)
+    project.play(3, 6, time="8m")
+    project.mark("fixed")
+    project.play(4)
+    assert project.play(12, 4, time="9m")[0].is_open
+    project.play(12, 3, time="60m", matrix=Matrix(seeds="fresh"))
+    assert project.report.results.run_count == 40
+
+
 def test_bug_that_the_good_end_has_too_is_older(project):
     project.play(8)
     (bisection,) = project.play(12, 4)

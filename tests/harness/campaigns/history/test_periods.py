@@ -164,17 +164,77 @@ def test_bisection_that_finds_it_in_the_clean_build_joins_the_periods(tmp_path, 
     assert failure.period.first.build.commit == first
 
 
-@pytest.mark.parametrize("clean_runs, is_cleared", [(50, True), (2, False)])
-def test_commit_that_was_found_in_one_combination_lapses_once_the_failure_has_left_it(tmp_path, clean_runs, is_cleared):
-    (tmp_path / "a").mkdir()
-    found = Bisection(BisectionState.FOUND, "sim", STALE, suspects=(Suspect("a", "First bug", 0.99),))
-    write_bisections(tmp_path / "a", [found])
-    first = join(make_night("a", 20), make_night("a", 2, combination="docker"))
-    second = make_night("b", 5, combination="docker")
-    second.combinations.extend(make_night("b", runs=clean_runs).combinations)
-    (failure,) = follow(first, second, results=tmp_path)
-    state = failure.describe_state()
-    assert ("gone from sim" in state, "First bug" in state) == (is_cleared, not is_cleared)
+def make_two(commit, in_sim, in_docker, runs=50):
+    """Returns a night with two combinations."""
+    return join(make_night(commit, in_sim, runs), make_night(commit, in_docker, combination="docker"))
+
+
+def store_answer(results, night, **fields):
+    (results / night).mkdir()
+    suspects = (Suspect(night, "First bug", 0.99),)
+    write_bisections(results / night, [Bisection(BisectionState.FOUND, "sim", STALE, suspects=suspects, **fields)])
+
+
+def outline(failures):
+    return [(each.label, each.period.combinations, bool(each.culprit)) for each in failures]
+
+
+@pytest.mark.parametrize(
+    "commit, clean_runs, expected",
+    [
+        ("b", 50, [("Still there", ["docker"], False), ("Partly gone", ["sim"], True)]),
+        ("b", 2, [("Still there", ["sim", "docker"], True)]),
+        ("a", 50, [("Still there", ["sim", "docker"], True)]),
+    ],
+    ids=["gone", "too few runs", "the same build"],
+)
+def test_failure_that_leaves_one_combination_takes_its_commit_along(tmp_path, commit, clean_runs, expected):
+    store_answer(tmp_path, "a")
+    assert outline(follow(make_two("a", 20, 2), make_two(commit, 0, 5, clean_runs), results=tmp_path)) == expected
+
+
+def test_return_to_a_combination_that_it_had_left_needs_a_commit_of_its_own(tmp_path):
+    store_answer(tmp_path, "a")
+    failures = follow(make_two("a", 20, 2), make_two("b", 0, 5), make_two("c", 30, 5), results=tmp_path)
+    assert outline(failures) == [("Back", ["sim"], False), ("Still there", ["docker"], False)]
+    assert failures[0].commit_range == ("b", "c")
+
+
+def test_stray_sighting_does_not_revive_the_commit_or_the_rate_of_a_fixed_bug(tmp_path):
+    store_answer(tmp_path, "a")
+    left, gone = follow(make_two("a", 20, 2), make_two("b", 0, 5), make_two("c", 1, 5), results=tmp_path)
+    assert (left.culprit, gone.label) == (None, "Partly gone")
+    assert left.period.count_by_combination()["sim"].failed == 1
+
+
+@pytest.mark.parametrize("runs_beside, state", [(7, State.UNSEEN), (1, State.GONE)])
+def test_regression_that_passes_while_the_failure_occurs_cannot_show_it_gone(runs_beside, state):
+    def make_regression(commit, runs):
+        return make_night(commit, runs=runs, combination="kept", reproduces=STALE, recurrence=(8, 10))
+
+    first = join(make_night("a", 1), make_regression("a", runs_beside))
+    assert follow(first, make_regression("b", 7))[0].state is state
+
+
+KNOWN = [KnownFailure(STALE)]
+
+
+@pytest.mark.parametrize("status, state", [("risen", State.UNSEEN), ("known", State.GONE)])
+def test_rare_failure_is_not_gone_when_its_rise_is_undone(status, state):
+    nights = make_night("a", 1, status="known"), make_night("b", 45, status=status), make_night("c", runs=10)
+    assert follow(*nights, known=KNOWN)[0].state is state
+
+
+@pytest.mark.parametrize(
+    "failed, status, has_commit",
+    [(18, "risen", True), (48, "risen", False), (12, "known", True), (1, "known", False)],
+    ids=["it lasts", "a second rise", "accepted", "undone"],
+)
+def test_commit_of_a_rise_holds_only_while_the_rate_does(tmp_path, failed, status, has_commit):
+    store_answer(tmp_path, "b", status=GroupStatus.RISEN)
+    nights = make_night("a", 1, status="known"), make_night("b", 15, status="risen")
+    (failure,) = follow(*nights, make_night("c", failed, status=status), known=KNOWN, results=tmp_path)
+    assert bool(failure.culprit) == has_commit
 
 
 @pytest.mark.parametrize(
