@@ -85,7 +85,7 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
     if report.missing_clusters:
         lines.append(f"No worker could run these clusters: {join_with_and(report.missing_clusters)}.")
     if tolerated := sum(report.tolerated_runs.values()):
-        lines.append(f"Not tested enough: {format_count(tolerated, 'run')}, which `tolerate` allows.")
+        lines.append(f"Not tested enough: {format_count(tolerated, 'run')}, which the night allows.")
     if retries := sum(tally.retries for tally in results.tallies):
         lines.append(f"Repeated after infrastructure errors: {format_count(retries, 'run')}.")
     if simulated_seconds := sum(tally.simulated_seconds for tally in results.tallies):

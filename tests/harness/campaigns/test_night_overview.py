@@ -176,6 +176,13 @@ def test_night_without_a_failure_says_whether_it_passed(tmp_path, failures, titl
     assert f"current at {COMMIT_A[:12]}" in screen
 
 
+def test_green_night_counts_the_runs_that_were_not_tested_enough_and_leaves_their_reasons_to_the_table(tmp_path):
+    fake = FakeRunner(lambda _: [INFRASTRUCTURE_PROBLEM] if len(fake.runs) == 1 else None)
+    report = run_fake_campaign(tmp_path, fake, Campaign("nightly", (Matrix(seeds="fresh"),), runs=10, bisect=False))
+    assert "1 of them</a> was not tested enough" in read_first_screen(report)
+    assert (report.folder / "index.html").read_text().count("no free port") == 1
+
+
 @pytest.mark.parametrize("failures", [0, 2, 6])
 def test_green_night_names_its_known_failure_and_speaks_of_passes_only_if_it_has_some(tmp_path, failures):
     write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read/follower")])
