@@ -83,6 +83,7 @@ class _Wait:
     has_compared: bool = False
     has_read: bool = False
     has_probed: bool = False
+    has_probed_lag: bool = False  # A replica was behind at the probe, and no finding reports that.
     is_announced: bool = False
 
 
@@ -213,6 +214,7 @@ class Demands:
             return
         if find_stake(log, self._slumps)[0] in {Stake.PROMISE, Stake.RECOVERY}:
             log.findings.append(finding)
+            wait.has_probed_lag = False
             if finding.part == LAG:
                 record_vain_wait(log, LAG_SYMPTOM, now_ns - wait.start_ns)
             log.ending.missed_demand = KEPT_DIFFERING
@@ -259,8 +261,7 @@ class Demands:
         """Until its first update, a new leader may refuse reads, and leave earlier entries uncommitted."""
         if wait.catch_up:
             wait.catch_up.stop()
-            if wait.catch_up.has_difference:
-                self._add_caveat(PROBED_LAG if self._log.plan.has_leader else f"{PROBED_LAG}; {ADVICE_LEADER}")
+            wait.has_probed_lag = wait.catch_up.has_difference
         wait.has_probed, wait.catch_up = True, None
         self.load.demand_updates(wait.demand.nodes, self._has_updates, now_ns)
         self._restart(wait, now_ns)
@@ -292,6 +293,8 @@ class Demands:
     def _cancel(self) -> None:
         if self._wait and self._wait.catch_up:
             self._wait.catch_up.stop()
+        if self._wait and self._wait.has_probed_lag:
+            self._add_caveat(PROBED_LAG if self._log.plan.has_leader else f"{PROBED_LAG}; {ADVICE_LEADER}")
         self._wait = None
         self.load.missing_updates, self.load.unread_nodes = 0, set()
         self.load.is_quiet = self._is_fault_quiet

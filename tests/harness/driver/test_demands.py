@@ -1,0 +1,36 @@
+"""Tests what a check says about a replica that was behind when Splitbrain sent a new leader its update."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from splitbrain.harness.analysis.live_rules import Stake
+from splitbrain.harness.cluster import FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.driver import demands as module
+from splitbrain.harness.driver.demands import PROBED_LAG, Demands
+from splitbrain.harness.faults.compound.records import DEMAND_EVIDENCE
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.run_log import Faults, RunLog, Times
+from splitbrain.harness.util.units import SECOND
+
+PLAN = Plan(nodes=3, seconds=30.0, rate=50.0, has_leader=False)
+
+
+@pytest.mark.parametrize("finding", [None, Finding(Outcome.VIOLATION, Check.REPLICAS, node="n3")])
+def test_replica_that_stays_behind_is_not_said_to_have_needed_an_update(monkeypatch, finding):
+    before = Mock(is_done=False, has_difference=True)
+    after = Mock(is_done=True, is_complete=True, finding=finding)
+    monkeypatch.setattr(module, "CatchUp", Mock(side_effect=[before, after]))
+    monkeypatch.setattr(module, "find_stake", lambda *_: (Stake.PROMISE, 0))
+    log = RunLog(plan=PLAN, schedule=(), faults=Faults(types=()), times=Times(baseline_end_ns=0, faults_end_ns=0))
+    demands = Demands(log, Mock(missing_updates=0, unread_nodes=set()), Mock())
+    demands.compare_replicas = Mock()
+    evidence = {DEMAND_EVIDENCE: {"nodes": PLAN.node_ids, "checks_nodes": True}}
+    demands.record_fault_progress(Mock(FaultProgress, fault="compound-1", evidence=evidence))
+    for seconds in range(15):
+        demands.advance(seconds * SECOND)
+    demands.finish()
+    assert log.findings == ([finding] if finding else [])
+    assert any(PROBED_LAG in caveat for caveat in log.caveats) == (finding is None)
