@@ -128,7 +128,7 @@ class RunAnalysis(msgspec.Struct):
     error_ranges: list[tuple[Path, int, int]] = []  # see `LogReview`
     lowered: list[Lowered] = []
     skipped_checks: list[SkippedCheck] = []
-    longest_pause_seconds: float | None = None  # of updates, while some nodes were out and a majority was up
+    longest_pause_seconds: float | None = None  # of updates, while a majority was up
     served_absences: list[str] = []
 
     @property

@@ -46,6 +46,13 @@ class MajorityPeriod(NamedTuple):
         return " and ".join(dict.fromkeys(step.text for step in self.steps))
 
 
+class Stretch(NamedTuple):
+    """A time in which there always was some majority: periods, and the times beside them in which no node was out."""
+
+    periods: list[MajorityPeriod]
+    follows_restart: bool  # which has brought the majority back
+
+
 def list_majority_periods(log: RunLog) -> list[MajorityPeriod]:
     """Leaves out the times in which only its own exit has kept a node out. Those are calm."""
     steps = [*list_logged_steps(log), *_list_lasting_effects(log)]
@@ -65,6 +72,23 @@ def list_majority_periods(log: RunLog) -> list[MajorityPeriod]:
         sick_fault = faults[0] if len(faults) == 1 and makes_leader_sick(faults[0]) and not is_clean else None
         periods.append(MajorityPeriod(start_ns, end_ns, majority, is_clean, tuple(faulty), sick_fault))
     return periods
+
+
+def list_stretches(log: RunLog, periods: Sequence[MajorityPeriod]) -> list[Stretch]:
+    steps, everyone = [*list_logged_steps(log), *_list_lasting_effects(log), *_list_exits(log)], log.plan.node_ids
+    whole = [
+        MajorityPeriod(start_ns, end_ns, frozenset(everyone), is_clean=True, steps=(), sick_fault=None)
+        for start_ns, end_ns, active in _iter_spans(steps)
+        if not active
+    ]
+    starts_ns = [step.end_ns for step in steps if step.takes_nodes_down and step.end_ns is not None]
+    stretches, last_end_ns = list[Stretch](), -1
+    for period in sorted([*periods, *whole], key=lambda each: each.start_ns):
+        if period.start_ns != last_end_ns:
+            stretches.append(Stretch([], any(last_end_ns < at_ns <= period.start_ns for at_ns in starts_ns)))
+        stretches[-1].periods.append(period)
+        last_end_ns = period.end_ns
+    return stretches
 
 
 def name_absence(log: RunLog, period: MajorityPeriod) -> str:
@@ -116,7 +140,7 @@ def _list_exits(log: RunLog) -> Iterator[FaultStep]:
 def _iter_spans(steps: Sequence[FaultStep]) -> Iterator[tuple[int, int, list[FaultStep]]]:
     """Yields each time in which no step begins or ends, with the steps that are active in it."""
     upcoming = sorted(steps, key=lambda step: step.start_ns, reverse=True)
-    times_ns = {at_ns for step in steps for at_ns in (step.start_ns, step.end_ns) if at_ns is not None}
+    times_ns = {0, *(at_ns for step in steps for at_ns in (step.start_ns, step.end_ns) if at_ns is not None)}
     active: list[FaultStep] = []
     for start_ns, end_ns in pairwise([*sorted(times_ns), NEVER_NS]):
         while upcoming and upcoming[-1].start_ns <= start_ns:

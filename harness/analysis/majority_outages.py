@@ -15,9 +15,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from operator import attrgetter
 
-from splitbrain.harness.analysis.majorities import MajorityPeriod, list_majority_periods, name_absence
+from splitbrain.harness.analysis.majorities import (
+    MajorityPeriod,
+    Stretch,
+    list_majority_periods,
+    list_stretches,
+    name_absence,
+)
 from splitbrain.harness.analysis.outages import Absence, Extent, Outage
 from splitbrain.harness.analysis.pauses import Pause, iter_pauses
 from splitbrain.harness.analysis.service import Reply, Service, ServiceLog
@@ -52,9 +59,21 @@ class MajorityService:
         return sorted(self._served_keys)
 
     def measure_longest_pause_seconds(self) -> float | None:
-        """Returns None if no fault has left a majority."""
-        pauses = map(self.find_longest_pause, self.periods)
-        return max((round(pause.length_ns / SECOND, 1) for pause in pauses), default=None)
+        """Unlike an outage, this pause goes on when the majority changes. Returns None if no fault has left one."""
+        if not self.periods:
+            return None
+        stretches = list_stretches(self._log, self.periods)
+        pauses = chain(map(self.find_longest_pause, self.periods), *map(self._iter_pauses_across, stretches))
+        return round(max(pause.length_ns for pause in pauses) / SECOND, 1)
+
+    def _iter_pauses_across(self, stretch: Stretch) -> Iterator[Pause]:
+        periods, timeout_ns = stretch.periods, self._log.max_outage_ns
+        updates = {id(each): each for period in periods for each in self._select(period, "") if not each.is_final}
+        start_ns, end_ns = periods[0].start_ns, periods[-1].end_ns
+        if stretch.follows_restart:  # Until the first success, its nodes may still be starting.
+            start_ns = min((each.completed_ns for each in updates.values() if each.error is None), default=end_ns)
+        if start_ns < end_ns:
+            yield from iter_pauses(updates.values(), (), (start_ns, end_ns), timeout_ns, self._service.idle_ends_ns)
 
     def has_served_without(self, period: MajorityPeriod, failures: Iterable[Reply]) -> bool:
         """Returns whether it has been seen to serve such updates while the same nodes were out, in the same parts."""

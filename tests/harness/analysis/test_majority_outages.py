@@ -53,6 +53,21 @@ def test_failover_within_the_timeout_is_the_pause_of_a_pass():
     assert analysis.longest_pause_seconds == pytest.approx(1.5, abs=0.2)
 
 
+def test_pause_of_a_pass_goes_on_when_the_node_is_back():
+    found, analysis = judge(stall(3, 5.8), (kill(3, 4.5),), promise=True)
+    assert not found
+    assert analysis.longest_pause_seconds == pytest.approx(2.8, abs=0.2)
+
+
+def test_pause_of_a_pass_leaves_out_the_start_after_a_lost_majority():
+    log = record(Store(stall(3, 6.5)), (kill(3, 4.5), kill(10, 12, 2)), seconds=20)
+    hit = {log.schedule[0].id: ["n2", "n3"], log.schedule[1].id: ["n2"]}
+    log.faults.steps = [
+        replace(each, resolved={**each.resolved, "nodes": hit[each.fault]}) for each in log.faults.steps
+    ]
+    assert analyze_run(log).longest_pause_seconds < 1
+
+
 @pytest.mark.parametrize("promise, reason", [(True, "too briefly to tell"), (False, "which the adapter allows")])
 def test_fault_that_ends_before_the_timeout_leaves_a_caveat(promise, reason):
     found, analysis = judge(stall(3, 5), (kill(3.1, 5),), promise=promise)

@@ -280,6 +280,16 @@ def test_replica_that_differs_is_told_by_its_lost_files_however_old(load):
     assert [told.fault_id for told in tell_story(run).told_steps] == ["power@3", "kill@40"]
 
 
+@pytest.mark.parametrize("last_type, suspect", [("fail", "kill@40"), ("ok", "power@3")])
+def test_lagging_replica_that_has_stopped_serving_is_told_from_its_last_work(load, last_type, suspect):
+    operations = [*LOST_WRITE[:2], (30.0, 30.01, "read", None, 2, "n2"), (45.0, 45.01, "read", None, 2, "n2")]
+    run = load(operations, power_cut(3, n2=["db"]), kill("n2", 40))
+    run.operations[-1].completion.type = last_type
+    finding = {"outcome": "violation", "check": Check.REPLICAS, "part": "lag", "node": "n2", "at_ns": 50 * SECOND}
+    run.metadata["findings"] = [finding]
+    assert tell_story(run).steps[0].fault_id == suspect
+
+
 def test_failed_start_names_the_lost_files_and_skips_no_start(load):
     operations = [*LOST_WRITE[:2], (4.9, 4.91, "read", None, 2, "n2")]
     run = load(operations, crash("n2", 3, lost=["snap"], kills=[("n2", 5)]), kill("n2", 8))
