@@ -40,6 +40,11 @@ def separate_symptoms(findings: Sequence[Finding], facts: RunFacts) -> tuple[lis
     return [*examples, *others], [finding for finding in earliest.values() if finding.link]
 
 
+def is_stand_in(finding: Finding) -> bool:
+    """Whether a stale read is the example for a wider role than its own, in which a later one was served."""
+    return bool(finding.part) and finding.role in EXPLAINED_ROLES.get(finding.part, ())
+
+
 def _explain(violations: Sequence[Finding], facts: RunFacts) -> dict[Finding, Finding]:
     """Maps each symptom to its copy with the explanation. Causes are judged first, so none is explained in a circle."""
     reaches: dict[tuple[str, Link, Hashable], list[tuple[Scope, str]]] = defaultdict(list)

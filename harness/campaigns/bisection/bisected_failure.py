@@ -15,6 +15,7 @@ from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, STORE_CHECKS, Finding, sort_root_causes_first
 from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.signatures import drop_offsets, parse_signature
+from splitbrain.harness.diagnosis.symptoms import is_stand_in
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
 from splitbrain.harness.outcome import Check, Outcome
@@ -51,7 +52,7 @@ class BisectedFailure:
         """Returns when a run first showed the failure, or None if it did not."""
         signatures = {self.failure.signature, *other_signatures}
         findings = (each for each in self._select_new_failures(run) if self._sign(each) in signatures)
-        return min(map(get_time_ns, findings), default=None)
+        return min((self._find_own_time_ns(run, each) for each in findings), default=None)
 
     def is_checked_by(self, run: RunResult) -> bool:
         """Returns whether the run lacks the failure, and would have reported it."""
@@ -67,6 +68,11 @@ class BisectedFailure:
         """The root causes come first."""
         findings = sort_root_causes_first(run.findings)
         return [self._sign(each) for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT]
+
+    def _find_own_time_ns(self, run: RunResult, finding: Finding) -> int:
+        """A stand-in may be another bug's, and long before the failure. A replay that was cut there would miss it."""
+        own = (each for each in run.symptoms if is_stand_in(finding) and self._sign(each) == self._sign(finding))
+        return min(map(get_time_ns, own), default=get_time_ns(finding))
 
     def _may_hide(self, finding: Finding) -> bool:
         if finding.check == Check.PASS_CRITERION:

@@ -1,5 +1,6 @@
 """Tests the first screen of a night, on its page, in summary.md and in `triage`."""
 
+import json
 import re
 import shutil
 import time
@@ -28,6 +29,7 @@ from tests.support.harness.fake_campaign import (
     make_result_with_findings,
     run_fake_campaign,
 )
+from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, COMMIT_C, play_night
 from tests.support.source_tree import ROOT
 
@@ -160,6 +162,11 @@ def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
     for text in (read_first_screen(report), (report.folder / "summary.md").read_text()):
         assert f"{run.name}/report.html" in text
         assert "first wrong" in text
+    assert "another role" not in read_first_screen(report)
+    findings = json.loads((run / "run.json").read_text())["findings"]
+    update_json_file(run / "run.json", findings=[{**findings[0], "part": "follower"}])
+    write_campaign_outputs(report)
+    assert "another role at this read. Later, the run has a stale read at a follower" in read_first_screen(report)
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, make_result_with_findings
 from tests.support.harness.scripted_bisection import LOST, make_run
 
 TARGET = BisectedFailure(Failure(LOST))
@@ -88,3 +89,11 @@ def test_only_runs_without_a_failure_are_deleted(tmp_path):
     runs = [replace(make_run(), run=str(tmp_path / "passed")), replace(make_run("x"), run=str(tmp_path / "failed"))]
     delete_runs_without_failure(runs)
     assert [path.name for path in tmp_path.iterdir()] == ["failed"]
+
+
+@pytest.mark.parametrize("role, seconds", [("deposed-leader", 28), ("follower", 3)])
+def test_failure_dates_from_a_read_in_its_own_role_so_that_no_cut_comes_before_it(role, seconds):
+    first = replace(STALE_FOLLOWER_READ, role=role, at_ns=3 * SECOND)
+    later = replace(STALE_FOLLOWER_READ, role="follower", at_ns=28 * SECOND)
+    run = replace(make_result_with_findings(Plan(), first), symptoms=(later,))
+    assert BisectedFailure(Failure("stale-read/follower")).find_time_ns(run) == seconds * SECOND
