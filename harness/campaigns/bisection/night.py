@@ -29,7 +29,7 @@ logger = logging.getLogger("splitbrain")
 
 # A long night does not reserve its whole third, which a quick answer would waste.
 RESERVED_RUNS = 200  # enough for a failure in a tenth of the runs
-ANSWER_RUNS = 60  # enough for a frequent failure; a suspect's parent alone must pass 22
+ANSWER_RUNS = 100  # as in a usual bisection: a suspect's parent alone must pass 22 to 45, and builds take time too
 MIN_RESERVED_SECONDS = 600.0  # Revisions must be built, however short the runs are.
 SLOWDOWN_SECONDS = 1_200.0
 OVERTIME_SECONDS = 600.0  # Then a build or a run is taken to hang.

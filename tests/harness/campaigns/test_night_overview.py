@@ -187,6 +187,7 @@ def test_green_night_counts_the_runs_that_were_not_tested_enough_and_leaves_thei
     fake = FakeRunner(lambda _: [INFRASTRUCTURE_PROBLEM] if len(fake.runs) == 1 else None)
     report = run_fake_campaign(tmp_path, fake, Campaign("nightly", (Matrix(seeds="fresh"),), runs=10, bisect=False))
     assert "1 of them</a> was not tested enough" in read_first_screen(report)
+    assert "10, of which 9 count" in read_first_screen(report)
     assert (report.folder / "index.html").read_text().count("no free port") == 1
 
 

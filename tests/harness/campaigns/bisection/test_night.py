@@ -577,8 +577,8 @@ def test_bisection_gets_a_third_of_the_budget(project, failures, fields, least, 
 
 @pytest.mark.parametrize(
     "time, least, is_known, runs",
-    [("60m", 1, False, 15), ("60m", 26, False, 26), ("60m", 1, True, 40), ("4h", 1, False, 160)],
-    ids=["short", "least comes first", "known", "long"],
+    [("60m", 1, False, 15), ("60m", 26, False, 26), ("60m", 1, True, 40), ("3h", 1, False, 80)],
+    ids=["short", "least comes first", "known", "a hundred runs"],
 )
 def test_short_red_night_leaves_time_for_an_answer(project, time, least, is_known, runs):
     project.play(0)
