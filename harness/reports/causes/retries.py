@@ -40,12 +40,21 @@ class Retry(NamedTuple):
 def find_retry(run: RunFiles, incident: Incident) -> Retry | None:
     if incident.symptom is Symptom.EXTRA_EFFECT and incident.update:
         return _read_retry(incident.update)
-    wrong = incident.first_wrong
-    if incident.symptom is not Symptom.WRONG_STATE or wrong is None or not wrong.is_read:
+    if incident.symptom is not Symptom.WRONG_STATE:
         return None
-    returned = wrong.invocation.workload, wrong.invocation.key, get_result(wrong)
-    writes = (each for each in run.operations if each.attempt_count > 1 and _get_written(each) == returned)
+    seen = next(filter(None, map(_get_seen, filter(None, (incident.first_wrong, incident.rival)))), None)
+    writes = (each for each in run.operations if seen and each.attempt_count > 1 and _get_written(each) == seen)
     return next(filter(None, map(_read_retry, writes)), None)
+
+
+def _get_seen(operation: RecordedOperation) -> tuple[object, ...] | None:
+    """A cas that has succeeded has seen the value that it required."""
+    invocation = operation.invocation
+    if operation.is_read:
+        return invocation.workload, invocation.key, get_result(operation)
+    if invocation.f == "cas" and operation.type == "ok" and isinstance(invocation.value, list):
+        return invocation.workload, invocation.key, invocation.value[0]
+    return None
 
 
 def _get_written(operation: RecordedOperation) -> tuple[object, ...] | None:

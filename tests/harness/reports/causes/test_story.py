@@ -706,7 +706,10 @@ def test_duplicate_begins_with_its_retry(load, error, is_retry):
     assert any(moment.caption == "timed out" for moment in overview.picture.moments) == is_retry
 
 
-def test_loss_says_that_the_write_whose_value_came_back_was_retried(load):
-    run = load(LOST_WRITE)
+@pytest.mark.parametrize(
+    "operations", [LOST_WRITE, [*LOST_WRITE[:2], (9.0, 9.01, "cas", [1, 3], [1, 3], "n2")]], ids=["read", "cas"]
+)
+def test_loss_says_that_the_write_whose_value_came_back_was_retried(load, operations):
+    run = load(operations, model="cas-register")
     run.operations[0].completion.attempts = [{"node": "n3", "error": "timeout"}, {"node": "n1", "error": ""}]
     assert tell_story(run).opening[0].endswith("So that write may have taken effect twice.")
