@@ -13,7 +13,7 @@ from functools import lru_cache
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_accepted, match_failure
 from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, STORE_CHECKS, Finding, sort_root_causes_first
-from splitbrain.harness.diagnosis.links import get_time_ns
+from splitbrain.harness.diagnosis.links import Link, get_time_ns
 from splitbrain.harness.diagnosis.signatures import drop_offsets, parse_signature
 from splitbrain.harness.diagnosis.symptoms import is_stand_in
 from splitbrain.harness.driver.scenario import Scenario
@@ -71,7 +71,8 @@ class BisectedFailure:
 
     def _find_own_time_ns(self, run: RunResult, finding: Finding) -> int:
         """A stand-in may be another bug's, and long before the failure. A replay that was cut there would miss it."""
-        own = (each for each in run.symptoms if is_stand_in(finding) and self._sign(each) == self._sign(finding))
+        further = (each for each in run.symptoms if is_stand_in(finding) and each.link == Link.SIGNATURE)
+        own = (each for each in further if self._sign(each) == self._sign(finding))
         return min(map(get_time_ns, own), default=get_time_ns(finding))
 
     def _may_hide(self, finding: Finding) -> bool:

@@ -18,6 +18,7 @@ of 20. That is Fisher's exact test, which allows for how little a few failures s
 from __future__ import annotations
 
 import math
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -35,6 +36,7 @@ from splitbrain.harness.campaigns.sightings import GroupStatus
 
 MAX_CHANCE = 0.05
 MAX_CHANCE_OF_GAP = 0.001  # A rare failure must not lose its past to each lucky night.
+_NUMBER = attrgetter("number")
 
 
 class NightRuns(NamedTuple):
@@ -54,6 +56,10 @@ class NightRuns(NamedTuple):
     @property
     def build(self) -> BuildIdentity:
         return self.runs.identity
+
+    @property
+    def is_risen(self) -> bool:
+        return self.group is not None and self.group.status == GroupStatus.RISEN
 
     @property
     def rates(self) -> dict[str, Rate]:
@@ -164,7 +170,7 @@ class Period:
 
     def find_rise(self, *, is_new: bool) -> StoredBisection | None:
         """Returns the bisection of the rise that still lasts. If it `is_new`, no night since may have accepted it."""
-        usual = (each.number for each in self.sightings if each.group and each.group.status != GroupStatus.RISEN)
+        usual = (each.number for each in self.sightings if not each.is_risen)
         start_after = max(usual, default=-1) if is_new else -1
         rises = (each for each in reversed(self.bisections) if each.bisection.status == GroupStatus.RISEN)
         return next((each for each in rises if each.first_night > start_after and self._has_kept_rate(each)), None)
@@ -178,7 +184,8 @@ class Period:
 
     def select(self, after: int, before: float, combinations: Iterable[str]) -> Iterator[NightRuns]:
         names = set(combinations)
-        return (each for each in self.timeline if after < each.number < before and each.combination in names)
+        start, end = bisect_right(self.timeline, after, key=_NUMBER), bisect_left(self.timeline, before, key=_NUMBER)
+        return (each for each in self.timeline[start:end] if each.combination in names)
 
     def list_clean(self, after: int, before: float, combinations: Iterable[str]) -> list[NightRuns]:
         selected = (each for each in self.select(after, before, combinations) if each.able and not each.group)
@@ -187,7 +194,7 @@ class Period:
     def count_by_combination(self) -> dict[str, Rate]:
         """A kept scenario also has the runs with which `shrink` has measured its rate.
 
-        A rise may be another bug, so only the nights before it count.
+        A rise may be another bug, so its nights count only if there are no others.
         """
         kept = (each for each in self.timeline if each.runs.reproduces in self.group.all_signatures)
         rates = {each.combination: Rate(*each.runs.recurrence) for each in kept}
@@ -195,11 +202,11 @@ class Period:
             beside = self.select(self.first.number - 1, self.last.number + 1, [name])
             if _is_convincing((each for each in beside if not each.group), {name: rates[name]}):
                 del rates[name]
-        risen = (each.number for each in self.sightings if each.group and each.group.status == GroupStatus.RISEN)
-        end = next(risen, math.inf)
-        during = [each for each in self.runs_during if each.number < end or end == self.first.number]
-        for name in dict.fromkeys(each.combination for each in during if each.group):
-            own, earlier = [each for each in during if each.combination == name], rates.get(name, Rate(0, 0))
+        during = self.runs_during
+        if not all(each.is_risen for each in self.sightings):
+            during = [each for each in during if not each.is_risen]
+        for name in self.combinations:
+            own, earlier = [each for each in during if each.combination == name] or during, rates.get(name, Rate(0, 0))
             failed, runs = sum(each.failed for each in own), sum(each.able for each in own)
             rates[name] = Rate(earlier.failed + max(1, failed), earlier.runs + max(1, runs))
         return rates
@@ -213,9 +220,12 @@ def split_into_periods(
 ) -> list[Period]:
     older = {each.first_night for each in bisections if each.bisection.state == BisectionState.OLDER}
     periods: list[Period] = []
+    by_combination: dict[str, list[NightRuns]] = {}
+    for runs in timeline:
+        by_combination.setdefault(runs.combination, []).append(runs)
     for sighting in (each for each in timeline if each.group):
         if sighting.number not in older:
-            periods += _split_off_cleared(periods, sighting.combination, sighting.number)
+            periods += _split_off_cleared(periods, by_combination[sighting.combination], sighting.number)
         ended = [
             each
             for each in periods
@@ -225,30 +235,35 @@ def split_into_periods(
         period = next((each for each in reversed(going_on) if sighting.combination in each.combinations), None)
         if period is None and going_on and (sighting.number in older or not _has_spared(going_on[-1], sighting)):
             period = going_on[-1]
-        if period is None:
-            for each in ended:
+        for each in ended:
+            if period is None or sighting.combination in each.combinations:
                 each.end_before = sighting.number
+        if period is None:
             start_after = max((each.last.number for each in periods if each not in going_on), default=-1)
             periods.append(period := Period(mark, timeline, start_after=start_after))
         period.sightings.append(sighting)
-    for name in dict.fromkeys(each.combination for each in timeline if each.group):
-        periods += _split_off_cleared(periods, name, math.inf)
+    for own in by_combination.values():
+        periods += _split_off_cleared(periods, own, math.inf)
     return periods
 
 
-def _split_off_cleared(periods: Sequence[Period], combination: str, before: float) -> list[Period]:
-    """Moves the combination's sightings out of each period that has gone on without it, and returns them as periods."""
-    parts = []
+def _split_off_cleared(periods: Sequence[Period], timeline: Sequence[NightRuns], before: float) -> list[Period]:
+    """Moves a combination's sightings out of each period that has gone on without it, and returns them as periods.
+
+    `timeline` has only that combination.
+    """
+    parts, combination = [], timeline[0].combination
     for period in periods:
-        own = [each for each in period.sightings if each.combination == combination]
+        last = next((each for each in reversed(period.sightings) if each.combination == combination), None)
         end = min(period.last.number + 1, before)
-        if not own or own[-1].number + 1 >= end:
+        if last is None or last.number + 1 >= end:
             continue
-        part = replace(period, sightings=own, bisections=[])
-        clean = part.list_clean(part.last.number, end, [combination])
+        own = [each for each in period.sightings if each.combination == combination]
+        part = Period(period.mark, timeline, own)
+        clean = part.list_clean(last.number, end, [combination])
         if _compute_chance(clean, part.count_by_combination()) < MAX_CHANCE_OF_GAP:
             period.sightings = [each for each in period.sightings if each.combination != combination]
-            parts.append(part)
+            parts.append(replace(period, sightings=own, bisections=[]))
     return parts
 
 
@@ -262,7 +277,7 @@ def _has_ended(period: Period, sighting: NightRuns) -> bool:
     return (
         bool(clean and was_fixed)
         or _is_convincing(clean, rates)
-        or _compute_chance(clean, sighting.rates) < MAX_CHANCE_OF_GAP
+        or (not sighting.is_risen and _compute_chance(clean, sighting.rates) < MAX_CHANCE_OF_GAP)
     )
 
 
@@ -281,7 +296,7 @@ def _is_clearly_higher(one: NightRuns, other: NightRuns) -> bool:
         _log_binomial(one.able, count) + _log_binomial(other.able, failed - count) - _log_binomial(runs, failed)
         for count in range(one.failed, min(one.able, failed) + 1)
     )
-    return sum(map(math.exp, chances)) < MAX_CHANCE
+    return sum(map(math.exp, chances)) < MAX_CHANCE_OF_GAP
 
 
 def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> bool:

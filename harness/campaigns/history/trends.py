@@ -69,11 +69,11 @@ def trace_life(life: Life) -> list[Trend]:
             failed = each.failed + (counts[key].failed if key in counts else 0)
             counts[key] = _Count(each.night.began, each.runs, min(failed, each.runs.judged))
     combinations = dict.fromkeys(name for period in life.periods for name in period.combinations)
-    trends = (_trace(name, list(reversed(counts.values()))) for name in combinations)
+    trends = (_trace(name, list(reversed(counts.values())), "Runs with this failure") for name in combinations)
     return sorted((trend for trend in trends if trend.bars), key=lambda trend: -len(trend.bars))
 
 
-def _trace(combination: str, counts: Iterable[_Count]) -> Trend:
+def _trace(combination: str, counts: Iterable[_Count], title: str = "Failed runs") -> Trend:
     """`counts` begins with the newest night. Those of one build share a bar, unless there is no other build."""
     entries = [each for each in counts if each.runs.combination == combination and each.runs.judged]
     is_by_build = len({each.runs.identity for each in entries}) > 1 or len(entries) == 1
@@ -94,7 +94,7 @@ def _trace(combination: str, counts: Iterable[_Count]) -> Trend:
         share = wilson_interval(failed, judged) if failed else Estimate(0.0)
         text = f"{failed} of {judged}" if len(f"{failed}{judged}") <= MAX_DIGITS else _format_percent(failed / judged)
         bars.append(Bar(label, text, share, tooltip))
-    return Trend(f"Failed runs by {'build' if is_by_build else 'night'}: {combination}", bars)
+    return Trend(f"{title}, by {'build' if is_by_build else 'night'}: {combination}", bars)
 
 
 def trace_speed(latest: ComparedBuilds, nights: Sequence[CampaignSummary]) -> list[Trend]:

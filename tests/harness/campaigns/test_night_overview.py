@@ -150,6 +150,7 @@ def test_chart_beside_a_gone_failure_counts_only_that_one(tmp_path):
     assert "it was in 4 of 6 runs" in screen
     assert re.findall(r'class="figure".*>(\d+) of 6', screen) == ["4", "0"]
     assert "Mark the gone failure as fixed" in screen
+    assert "Further nights must tell" in screen, "the rare failure is only not seen"
 
 
 def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
@@ -166,7 +167,7 @@ def test_first_screen_has_the_picture_and_the_report_of_an_example(tmp_path):
     findings = json.loads((run / "run.json").read_text())["findings"]
     update_json_file(run / "run.json", findings=[{**findings[0], "part": "follower"}])
     write_campaign_outputs(report)
-    assert "another role at this read. Later, the run has a stale read at a follower" in read_first_screen(report)
+    assert "in another role. Later it has a stale read at a follower" in read_first_screen(report)
 
 
 @pytest.mark.parametrize(

@@ -94,6 +94,7 @@ def test_only_runs_without_a_failure_are_deleted(tmp_path):
 @pytest.mark.parametrize("role, seconds", [("deposed-leader", 28), ("follower", 3)])
 def test_failure_dates_from_a_read_in_its_own_role_so_that_no_cut_comes_before_it(role, seconds):
     first = replace(STALE_FOLLOWER_READ, role=role, at_ns=3 * SECOND)
-    later = replace(STALE_FOLLOWER_READ, role="follower", at_ns=28 * SECOND)
-    run = replace(make_result_with_findings(Plan(), first), symptoms=(later,))
+    later = replace(STALE_FOLLOWER_READ, role="follower", at_ns=28 * SECOND, link="same-signature")
+    explained = replace(later, at_ns=9 * SECOND, link="same-key")
+    run = replace(make_result_with_findings(Plan(), first), symptoms=(explained, later))
     assert BisectedFailure(Failure("stale-read/follower")).find_time_ns(run) == seconds * SECOND

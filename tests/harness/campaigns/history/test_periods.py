@@ -202,8 +202,8 @@ def test_return_to_a_combination_that_it_had_left_needs_a_commit_of_its_own(tmp_
 
 def test_stray_sighting_does_not_revive_the_commit_or_the_rate_of_a_fixed_bug(tmp_path):
     store_answer(tmp_path, "a")
-    left, gone = follow(make_two("a", 20, 2), make_two("b", 0, 5), make_two("c", 1, 5), results=tmp_path)
-    assert (left.culprit, gone.label) == (None, "Partly gone")
+    (left,) = follow(make_two("a", 20, 2), make_two("b", 0, 5), make_two("c", 1, 5), results=tmp_path)
+    assert left.culprit is None
     assert left.period.count_by_combination()["sim"].failed == 1
 
 
@@ -219,16 +219,30 @@ def test_regression_that_passes_while_the_failure_occurs_cannot_show_it_gone(run
 KNOWN = [KnownFailure(STALE)]
 
 
+@pytest.mark.parametrize("gap", [0, 1])
 @pytest.mark.parametrize("status, state", [("risen", State.UNSEEN), ("known", State.GONE)])
-def test_rare_failure_is_not_gone_when_its_rise_is_undone(status, state):
-    nights = make_night("a", 1, status="known"), make_night("b", 45, status=status), make_night("c", runs=10)
+def test_rare_failure_is_not_gone_when_its_rise_is_undone(status, state, gap):
+    before = make_night("a", 1, status="known"), *[make_night("lucky")] * gap
+    assert follow(*before, make_night("b", 45, status=status), make_night("c", runs=10), known=KNOWN)[0].state is state
+
+
+@pytest.mark.parametrize("runs, state", [(3, State.UNSEEN), (50, State.GONE)])
+def test_combination_that_only_a_rise_has_reached_counts_at_the_usual_rate(runs, state):
+    risen = join(make_night("b", 30, status="risen"), make_night("b", 40, combination="docker", status="risen"))
+    nights = make_night("a", 10, status="known"), risen, make_night("c", runs=runs, combination="docker")
     assert follow(*nights, known=KNOWN)[0].state is state
+
+
+def test_accepted_rise_counts_for_the_rate():
+    accepted = [make_night(f"c{number}", 10, status="known") for number in range(9)]
+    nights = make_night("a", 1, status="known"), make_night("b", 10, status="risen"), *accepted, make_night("d")
+    assert follow(*nights, known=KNOWN)[0].state is State.GONE
 
 
 @pytest.mark.parametrize(
     "failed, status, has_commit",
-    [(18, "risen", True), (48, "risen", False), (12, "known", True), (1, "known", False)],
-    ids=["it lasts", "a second rise", "accepted", "undone"],
+    [(18, "risen", True), (48, "risen", False), (6, "known", True), (1, "known", False)],
+    ids=["it lasts", "a second rise", "a lucky night", "undone"],
 )
 def test_commit_of_a_rise_holds_only_while_the_rate_does(tmp_path, failed, status, has_commit):
     store_answer(tmp_path, "b", status=GroupStatus.RISEN)
