@@ -47,7 +47,7 @@ class Confirmation(msgspec.Struct):
     cut_parent_runs: int = 0  # those that were cut short, to save time
 
     def describe(self, parent_name: str) -> str:
-        runs = format_count(self.runs, "run")
+        runs = format_count(self.runs, "extra run")
         return f"fails in {self.failures} of {runs}, {parent_name} in {self.parent_failures} of {self.parent_runs}"
 
 

@@ -139,7 +139,8 @@ def _iter_incident_moments(run: RunFiles, incident: Incident, responses: Sequenc
         yield make_response_moment(response, MomentKind.UPDATE, caption)
     if retry := find_retry(run, incident):
         text = describe_response(retry.update, key, element, as_update=True).text
-        yield Moment(retry.update.start_ns, (retry.node,), MomentKind.RESPONSE, text, retry.outcome, retry.error)
+        caption = f"sent; {retry.outcome}"
+        yield Moment(retry.update.start_ns, (retry.node,), MomentKind.RESPONSE, text, caption, retry.error)
     if incident.last_good:
         caption = "last good" if fate or not wrong else ""
         if fate and fate.earlier_wrong and (fate.earlier_wrong.return_time or 0) <= incident.last_good.last_event_ns:

@@ -158,7 +158,7 @@ def test_commit_that_renames_the_failing_function_of_a_real_store_is_not_blamed(
     result = bisect_latest_violation(splitbrain, tmp_path, "0.2")
     seen = result["answer"]["confirmation"]
     assert (seen["commit"], seen["parent"], seen["parent_failures"]) == (commits[2], commits[1], 0)
-    counts = f"it fails in {seen['failures']} of {format_count(seen['runs'], 'run')}"
+    counts = f"it fails in {seen['failures']} of {format_count(seen['runs'], 'extra run')}"
     assert result["sentence"].startswith(f"{commits[2][:12]} (Change 2) introduced the failure: {counts}, its parent")
     assert result["sentence"].endswith("check_size")
     assert result["command"].endswith(f"show {commits[2][:12]}")

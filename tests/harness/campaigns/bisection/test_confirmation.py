@@ -38,7 +38,7 @@ def test_answer_states_new_runs_that_chance_does_not_explain(error, parallel):
     assert (seen.commit, seen.parent, seen.parent_failures) == ("12", "11", 0)
     assert fisher_exact_p_value((0, seen.failures), (seen.parent_runs, seen.runs)) <= error
     assert seen.failures < search.commits[12].failures, "the run that led to the suspect is not among them"
-    counts = f"it fails in {seen.failures} of {seen.runs} runs, its parent in 0 of {seen.parent_runs}"
+    counts = f"it fails in {seen.failures} of {seen.runs} extra runs, its parent in 0 of {seen.parent_runs}"
     assert summarize_search(search).message == f"12 (Change 12) introduced the failure: {counts}"
 
 

@@ -146,7 +146,7 @@ def test_new_failure_is_bisected_once_from_the_last_good_build(project):
     assert project.find_culprit(bisections) == 6
     assert (bisections[0].good, bisections[0].bad) == (project.commits[3], project.commits[12])
     seen = bisections[0].answer.confirmation
-    counts = f"it fails in {seen.runs} of {seen.runs} runs, its parent in 0 of {seen.parent_runs}"
+    counts = f"it fails in {seen.runs} of {seen.runs} extra runs, its parent in 0 of {seen.parent_runs}"
     assert bisections[0].describe() == f"since {project.commits[6][:12]} (Change 6): {counts}"
     assert shlex.split(bisections[0].command)[-2:] == ["show", project.commits[6][:12]]
     assert project.bisected[0] == "replay"

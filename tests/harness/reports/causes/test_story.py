@@ -703,7 +703,7 @@ def test_duplicate_begins_with_its_retry(load, error, is_retry):
     run.operations[0].completion.attempts = [{"node": "n1", "error": error}, {"node": "n2", "error": ""}]
     overview = build_overview(run)
     assert (overview.opening[0] == "The append 1 timed out at n1, and the client repeated it at n2.") == is_retry
-    assert any(moment.caption == "timed out" for moment in overview.picture.moments) == is_retry
+    assert any(moment.caption == "sent; timed out" for moment in overview.picture.moments) == is_retry
 
 
 @pytest.mark.parametrize(
