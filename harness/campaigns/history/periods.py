@@ -291,6 +291,7 @@ def _is_clearly_higher(one: NightRuns, other: NightRuns) -> bool:
     """Returns whether the first rate is more than twice the other, and higher beyond chance."""
     if one.failed * other.able <= 2 * other.failed * one.able:
         return False
+    # The integers of `fisher_exact_p_value` would be too long for the runs of a simulated night.
     runs, failed = one.able + other.able, one.failed + other.failed
     chances = (
         _log_binomial(one.able, count) + _log_binomial(other.able, failed - count) - _log_binomial(runs, failed)
