@@ -125,7 +125,7 @@ class FailureState(NamedTuple):
     def tonight(self) -> list[NightRuns]:
         count, period = len(self.life.nights), self.period
         combinations = period.combinations if self.life.is_seen_tonight(period) else period.count_by_combination()
-        return list(period.select(count - 2, count, combinations))
+        return period.list_own(count - 2, count, combinations)
 
     @property
     def is_news(self) -> bool:
