@@ -33,7 +33,7 @@ from splitbrain.harness.diagnosis.signatures import (
 )
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.classification import (
@@ -113,6 +113,7 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     is_idle: bool = False  # Whether the run was inconclusive only because too few operations or faults happened.
     symptoms: dict[str, str] = {}  # the message of each further failure, by its signature
     unexplained: tuple[str, ...] = ()  # those of `signatures` and `symptoms` that prove no violation
+    has_broken_invariant: bool = False
 
     @property
     def classification(self) -> Classification:
@@ -293,6 +294,7 @@ def summarize_run_for_campaign(record: RunResult) -> SeedResult:
         is_idle=classify_run(record).run_class is RunClass.IDLE,
         symptoms=format_failures(symptoms),
         unexplained=tuple(name for name, finding in (failures | symptoms).items() if finding.is_unexplained),
+        has_broken_invariant=any(finding.check == Check.INVARIANT for finding in record.findings),
     )
 
 

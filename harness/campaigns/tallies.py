@@ -490,7 +490,9 @@ def _has_started(record: RunResult) -> bool:
 
 
 def _was_stopped(row: SeedResult, planned_seconds: float) -> bool:
-    """A simulation ends at the first invariant that breaks."""
+    """A simulation ends at the first invariant that breaks. Journals of 1.3.0 show that only by the time."""
+    if row.has_broken_invariant and row.simulated_seconds:
+        return True
     return row.outcome != Outcome.PASS and (not any(row.operations) or 0 < row.simulated_seconds < planned_seconds)
 
 

@@ -297,7 +297,13 @@ def test_no_advice_marks_a_failure_as_fixed_while_its_twin_is_there(tmp_path):
 
 @pytest.mark.parametrize(
     "fields, is_gone",
-    [({"operations": {}}, False), ({"simulated_seconds": 1.0}, False), ({"simulated_seconds": 40.0}, True)],
+    [
+        ({"operations": {}}, False),
+        ({"simulated_seconds": 1.0}, False),
+        ({"simulated_seconds": 40.0}, False),
+        ({"simulated_seconds": None}, True),
+    ],
+    ids=["before the load", "under load", "before the final reads", "real nodes go on"],
 )
 def test_runs_that_an_invariant_has_stopped_do_not_show_another_failure_gone(tmp_path, fields, is_gone):
     play_night(tmp_path, COMMIT_A, 4)
