@@ -65,9 +65,8 @@ class StepPlayer:
         if step.part and self._names[step.nodes[0]] in self.healthy:
             await self._cast(step.nodes[0], step.part)
         cast = step._replace(nodes=tuple(self._names[name] for name in step.nodes))
-        if self._is_ruled_out(cast):
+        if not await self.play(cast):
             self.script.skipped_steps.append(str(step))
-        await self.play(cast)
 
     async def _cast(self, name: str, part: str) -> None:
         """Gives the name to a node with that part. Of the followers, it prefers one that no step has named yet."""
@@ -81,11 +80,11 @@ class StepPlayer:
         other = next(iter(followers), node) if part == FOLLOWER else leader
         self._names = {each: {node: other, other: node}.get(meant, meant) for each, meant in self._names.items()}
 
-    async def play(self, step: SimpleStep) -> None:
-        """Skips a step that the earlier ones rule out."""
+    async def play(self, step: SimpleStep) -> bool:
+        """Returns False for a step that the cluster's state rules out."""
         self.played.append(step)
         if self._is_ruled_out(step):
-            return
+            return False
         match step.verb:
             case verb if verb in WAYS_OUT:
                 self._take_out(verb, step.nodes[0])
@@ -102,7 +101,8 @@ class StepPlayer:
             case Verb.REMOVE | Verb.ADD:
                 await self._change_members(step)
             case verb if verb in REQUESTS:
-                self._send_request(step)
+                return self._send_request(step)
+        return True
 
     def _is_ruled_out(self, step: SimpleStep) -> bool:
         match step.verb:
@@ -138,7 +138,8 @@ class StepPlayer:
             script.record_line("no update succeeded" if updates else "the nodes did not all serve and catch up")
             raise ScriptAbortedError
 
-    def _send_request(self, step: SimpleStep) -> None:
+    def _send_request(self, step: SimpleStep) -> bool:
+        """Returns whether there was a node to ask."""
         admin, steps = self.controls.ctx.admin, self.controls.steps
         requests: dict[str, Callable[[], object]]
         seconds = MAINTENANCE_SECONDS * self.controls.time_scale
@@ -160,6 +161,7 @@ class StepPlayer:
                 self.script.verified["request"] = True
             elif step.verb is Verb.MAINTAIN and self.script.elapsed_seconds - sent_seconds >= seconds:
                 raise ScriptAbortedError  # The action may still block its node, which no majority could then count on.
+        return bool(requests)
 
     def can_remove(self, node: str) -> bool:
         """The others must all be there, or they might be no majority of the new members."""

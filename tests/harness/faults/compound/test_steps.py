@@ -134,6 +134,12 @@ def test_given_steps_that_were_skipped_leave_a_caveat(tmp_path):
     ]
 
 
+def test_transfer_without_a_leader_leaves_a_caveat(tmp_path):
+    steps = ("write 1", "transfer n1", "pause n1", "pause n2", "pause n3", "transfer n2", "back n1 n2 n3", "write 1")
+    caveats = analyze_run(play_plan(tmp_path, steps, PLAN, SECOND)).caveats
+    assert "not tested: the steps of compound-1 that the cluster's state ruled out: `transfer n2`" in caveats
+
+
 def test_check_of_unreadable_replicas_leaves_a_caveat(tmp_path):
     log = play(tmp_path, ("write 1", "check"), "correct", adapter="StuckWithUnreadableState")
     assert NOT_COMPARED in judge(log)[1]
