@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
-from splitbrain.harness.campaigns.observations import TargetObservations, learn_from_nights
+from splitbrain.harness.campaigns.observations import TargetObservations, drop_nights_after_fix, learn_from_nights
 from splitbrain.harness.campaigns.rates import Sample, find_rises, update_rates
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
@@ -183,6 +183,8 @@ def narrow_entry(entry: KnownFailure, nights: Iterable[TargetObservations]) -> K
     if not entry.is_provisional:
         return entry
     nights = [night for night in nights if night.target.is_within(entry)]
+    if entry.status == TriageStatus.FIXED:
+        nights = drop_nights_after_fix(entry.signatures, nights)
     # Other forms add evidence, unless another bug gives them too.
     supports = [
         each for names in (entry.signatures, entry.own_signatures) for each in learn_from_nights(names, nights).needed

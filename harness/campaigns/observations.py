@@ -7,7 +7,7 @@ is the one file which outlives retention and which CI carries to the next night.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -84,6 +84,14 @@ def learn_from_nights(signatures: Collection[str], nights: Iterable[TargetObserv
         else:
             too_early.update(each.run for each in night.runs)
     return learn_conditions([parse_signature(signature).name for signature in signatures], runs.values())
+
+
+def drop_nights_after_fix(
+    signatures: Collection[str], nights: Sequence[TargetObservations]
+) -> list[TargetObservations]:
+    """Leaves out each target's nights after the last one in which it had the failure."""
+    last = {night.target: index for index, night in enumerate(nights) if _has_failure(night, signatures)}
+    return [night for index, night in enumerate(nights) if index <= last.get(night.target, -1)]
 
 
 def _has_failure(night: TargetObservations, signatures: Collection[str]) -> bool:

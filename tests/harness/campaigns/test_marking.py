@@ -112,6 +112,12 @@ def test_nights_before_the_bug_are_no_evidence(tmp_path):
     assert not triage(tmp_path, known_="all")[0].conditions
 
 
+def test_nights_after_the_fix_are_no_evidence(tmp_path):
+    (group,) = summarize_failure_groups(run_night(tmp_path, *DECISIVE_RUNS))
+    run_night(tmp_path, *[Run("power"), KILL_PASS] * 8)
+    assert triage(tmp_path, fixed=group.id)[0].evidence == ("needs a power cut: 4 of 4 runs with, 0 of 4 without",)
+
+
 def test_sighting_outside_the_mark_fails_the_night_and_is_shown_and_kept(tmp_path, capsys):
     write_known_failures(tmp_path / "known.toml", [POWER_MARK])
     report = run_night(tmp_path, POWER_LOSS, KILL_LOSS, POWER_LOSS)
