@@ -116,10 +116,11 @@ def print_limits_of_passes(records: Sequence[RunResult]) -> None:
 
     Prints nothing if no run has passed.
     """
-    if not any(record.outcome == Outcome.PASS for record in records):
+    pauses_seconds = [record.longest_pause_seconds for record in records if record.outcome == Outcome.PASS]
+    if not pauses_seconds:
         return
-    pauses_seconds = (record.longest_pause_seconds for record in records if record.outcome == Outcome.PASS)
-    print_lines_with_label("service", *describe_longest_pause(pauses_seconds))
+    omits_runs = len(pauses_seconds) < len(records)
+    print_lines_with_label("service", *describe_longest_pause(pauses_seconds, omits_runs=omits_runs))
     crashes = [crash for record in records for crash in record.excused_crashes]
     print_lines_with_label("expected", *summarize_excused_crashes(crashes))
     print_lines_with_label("caveats", *summarize_caveats(records))

@@ -135,7 +135,8 @@ def describe_pauses(report: CampaignReport) -> list[str]:
         f"{store}: {line}" if len(stores) > 1 else line
         for store, records in stores.items()
         for line in describe_longest_pause(
-            each.longest_pause_seconds for each in records if each.outcome == Outcome.PASS
+            (each.longest_pause_seconds for each in records if each.outcome == Outcome.PASS),
+            omits_runs=any(each.outcome != Outcome.PASS for each in records),
         )
     ]
 

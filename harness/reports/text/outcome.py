@@ -114,8 +114,9 @@ def _end_with_period(sentence: str, *, unless_ends_with: str) -> str:
     return f"{sentence}."
 
 
-def describe_longest_pause(pauses_seconds: Iterable[float | None]) -> list[str]:
-    """Returns at most one line."""
+def describe_longest_pause(pauses_seconds: Iterable[float | None], *, omits_runs: bool = False) -> list[str]:
+    """Returns at most one line. `omits_runs` says that there were others than these passes."""
     if not (measured := [seconds for seconds in pauses_seconds if seconds is not None]):
         return []
-    return [f"while a majority was up, the longest time without updates was {max(measured):.1f} s"]
+    scope = " in the runs that passed" if omits_runs else ""
+    return [f"while a majority was up, the longest time without updates was {max(measured):.1f} s{scope}"]

@@ -13,7 +13,7 @@ from splitbrain.harness.campaigns import campaign_folder
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.examples import find_report_links
-from splitbrain.harness.campaigns.output.markdown import format_github_annotations
+from splitbrain.harness.campaigns.output.markdown import describe_pauses, format_github_annotations
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -127,7 +127,16 @@ def test_green_night_states_its_longest_pause(tmp_path: Path) -> None:
         return replace(FakeRunner()(plan, progress, argv), longest_pause_seconds=7.5 if plan.seed == 2 else 0.5)
 
     page = (run_fake_campaign(tmp_path, run_with_pause).folder / "index.html").read_text()
-    assert "without updates was 7.5 s" in page
+    assert "without updates was 7.5 s.<" in page
+
+
+def test_red_night_says_that_its_longest_pause_is_of_the_passes(tmp_path: Path) -> None:
+    def run_with_pause(plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
+        runner = FakeRunner(lambda _: STALE_FOLLOWER_READ if plan.seed == 2 else None)
+        return replace(runner(plan, progress, argv), longest_pause_seconds=7.5 if plan.seed == 2 else 0.5)
+
+    line, *_ = describe_pauses(run_fake_campaign(tmp_path, run_with_pause))
+    assert line.endswith("without updates was 0.5 s in the runs that passed")
 
 
 def test_installed_splitbrain_gives_its_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
