@@ -205,6 +205,9 @@ def _iter_nearest_reads(story: Story, responses: Sequence[Response]) -> Iterator
             before[read.operation.node] = read
         elif read.operation.node != incident.witness:
             after.setdefault(read.operation.node, read)
+    # Beside the wrong response, an equal one without its colour would seem to be right.
+    wrong_texts = {read.text for read in reads if read.operation is incident.first_wrong}
+    before = {node: read for node, read in before.items() if node != incident.witness or read.text not in wrong_texts}
     # Each node's last read is shown anyway.
     changing = [read for node, read in after.items() if read.text != last_text[node]]
     yield from map(make_response_moment, (*changing, *before.values()))

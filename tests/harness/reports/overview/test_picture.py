@@ -67,6 +67,14 @@ def test_last_read_is_the_last_one_to_return(tmp_path: Path) -> None:
     assert picture.rows[1].last_read.text == "has 2"
 
 
+def test_read_between_equal_wrong_ones_is_not_drawn_as_harmless(tmp_path: Path) -> None:
+    operations = [(1.0, 1.01, "write", 1, 1, "n1"), (2.0, 2.01, "write", 2, 2, "n1")]
+    operations += [(3.0, 5.03, "read", None, 1, "n1"), (5.0, 5.01, "read", None, 1, "n1")]
+    operations += [(5.015, 5.02, "read", None, 1, "n1"), (6.0, 6.01, "write", 3, 3, "n1")]
+    picture = build_overview(read_run(write_black_box_run(tmp_path, operations))).picture
+    assert {each.kind for each in picture.moments if each.text == "1"} == {"wrong"}
+
+
 def test_overview_has_the_experiment_and_no_noise(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = write_lost_append(tmp_path / "my run")
     reasons = [*read_run(folder).metadata["reasons"], "not earned: noisy requirement: 0 of 1"]
