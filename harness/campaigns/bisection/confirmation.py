@@ -50,8 +50,14 @@ def add_runs(confirmation: Confirmation, commit: str, tally: Tally, *, is_cut: b
 
 
 def does_hold(confirmation: Confirmation, error: float) -> bool:
-    is_parent_tested = not (count_missing_whole_runs(confirmation) or _may_have_exposed_bug(confirmation, error))
-    return is_parent_tested and _is_suspect_worse(confirmation, error)
+    has_passes = confirmation.parent_runs >= _count_needed_passes(confirmation, error)
+    return has_passes and not count_missing_whole_runs(confirmation) and _is_suspect_worse(confirmation, error)
+
+
+def describe_progress(confirmation: Confirmation, error: float) -> str:
+    needed = _count_needed_passes(confirmation, error)
+    goal = f" ({needed} needed)" if confirmation.parent_runs < needed else ""
+    return f"to confirm it: the suspect {confirmation.describe('its parent')}{goal}"
 
 
 def is_turn_of_suspect(confirmation: Confirmation, error: float, pending_runs: int, pending_parent_runs: int) -> bool:
@@ -109,10 +115,12 @@ def _is_suspect_worse(confirmation: Confirmation, error: float) -> bool:
     return all(runs) and fisher_exact_p_value(failures, runs) <= error
 
 
-def _may_have_exposed_bug(confirmation: Confirmation, error: float) -> bool:
-    """Once the parent has failed, that is no longer in question."""
+def _count_needed_passes(confirmation: Confirmation, error: float) -> int:
+    """So many of the parent rule out an exposed bug. Once it has failed, that is no longer in question."""
+    if confirmation.parent_failures:
+        return 0
     rate = max(MIN_RATE_OF_EXPOSED_BUG, SHARE_OF_EXPOSED_BUG * confirmation.failures / max(1, confirmation.runs))
-    return not confirmation.parent_failures and VARYING_RATE_PRIOR * (1 - rate) ** confirmation.parent_runs > error
+    return math.ceil(math.log(error / VARYING_RATE_PRIOR) / math.log1p(-rate))
 
 
 def _estimate_earlier_rate(reproducer: Reproducer) -> float:

@@ -135,7 +135,7 @@ class FailureSearch(Search):
         remarks = self._update()
         remarks += [f"also following {each}" for each in self._evidence.former_signatures if each not in former]
         if (confirmation := self.state.confirmation) and confirmation.runs:
-            remarks.append(f"to confirm it: the suspect {confirmation.describe('its parent')}")
+            remarks.append(confirming.describe_progress(confirmation, self._error))
         seen = self.other_failures.union(*(trial.signatures for trial in trials))
         self.other_failures = set(filter(self._is_other_failure, seen))
         return "; ".join([f"{shown} ({name})", *remarks])

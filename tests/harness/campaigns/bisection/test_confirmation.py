@@ -2,6 +2,7 @@
 
 from collections import Counter
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -40,6 +41,14 @@ def test_answer_states_new_runs_that_chance_does_not_explain(error, parallel):
     assert seen.failures < search.commits[12].failures, "the run that led to the suspect is not among them"
     counts = f"it fails in {seen.failures} of {seen.runs} extra runs, its parent in 0 of {seen.parent_runs}"
     assert summarize_search(search).message == f"12 (Change 12) introduced the failure: {counts}"
+
+
+def test_progress_says_how_many_passes_the_parent_needs():
+    progress = Mock()
+    search = bisect(fail_from(12), progress=progress)
+    lines = [call.args[0] for call in progress.print_message.call_args_list]
+    assert any("its parent in 0 of 5 (22 needed)" in line for line in lines)
+    assert search.conclude().answer.confirmation.parent_runs == 22
 
 
 def test_search_goes_on_if_the_parent_fails_after_all():
