@@ -80,7 +80,7 @@ def run_experiments_on_new_failures(
     try:
         subjects = [subject for subject in subjects if not subject.is_known or _estimate_seconds(results, subject)]
         for index, subject in enumerate(subjects):
-            progress.print_message(f"cause {index + 1} of {len(subjects)}: {subject.signature}")
+            progress.print_message(f"experiment {index + 1} of {len(subjects)}: {subject.signature}")
             # If time is short, it is better to decide some experiments than to begin all of them.
             wanted_seconds = RESERVE_FACTOR * (_estimate_seconds(results, subject) or 0)
             remaining_seconds = deadline - time.monotonic()

@@ -96,7 +96,7 @@ class NightBisections:
                 with interrupt_after(max(0.0, seconds) + OVERTIME_SECONDS):
                     self._advance_searches(searches, has_time_for)
         except KeyboardInterrupt:
-            self._progress.print_message("interrupted: the next night goes on with the bisections")
+            self._progress.print_message("interrupted: the next night continues the bisections")
         except Exception:  # Nothing may keep the campaign from reporting the failure itself.
             logger.exception("the bisections of %s have ended with an error", self._folder)
 

@@ -47,7 +47,7 @@ from splitbrain.harness.util.text import format_count
 # A rare bug is often first seen long after its commit, however clean the good end has looked.
 OLDER_PRIOR = 0.3
 MAX_BATCHES = 1_000  # in all nights, so that no bisection takes its share of the budget forever
-UNFINISHED_REASON = "the next night goes on"
+UNFINISHED_REASON = "the next night continues it"
 # Those of `run` that `bisect --limit` has too. All take a value.
 SLOWDOWN_OPTIONS = ("--system", "--set", "--cluster", "--nodes", "--workload", "--faults", "--concurrency")
 

@@ -139,6 +139,10 @@ class Bisection(msgspec.Struct, frozen=True):
         return self.state == BisectionState.IMPOSSIBLE and (has_skipped_end or bool(self.limit))
 
     @property
+    def has_likely_suspect(self) -> bool:
+        return bool(self.suspects) and is_likelier_than_rest(self.suspects[0].probability)
+
+    @property
     def omitted_commits(self) -> list[str]:
         """The suspects that `describe` only counts."""
         return list_omitted_commits(self.suspects)
@@ -147,7 +151,7 @@ class Bisection(msgspec.Struct, frozen=True):
         """Is `describe` for a headline: it does not list the commits that are left."""
         if self.state != BisectionState.UNFINISHED:
             return self.describe()
-        if not self.suspects or not is_likelier_than_rest(self.suspects[0].probability):
+        if not self.has_likely_suspect:
             return "its commit is not known yet"
         first, change = self.suspects[0], "more frequent since" if self.is_rise else "since"
         return f"probably {change} {first.label}: {first.chance} likely, but more runs must confirm it"

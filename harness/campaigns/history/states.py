@@ -266,7 +266,7 @@ def list_events(life: Life) -> Iterator[str]:
         yield f"{failure.describe_start()[0]}, and in {count_failed(period.runs_during)}{nights}"
         for bisection in (each.bisection for each in period.bisections if has_result(each.bisection)):
             if failure.is_over and bisection.state == BisectionState.UNFINISHED and bisection.suspects:
-                yield f"its bisection stopped when it stayed away: {describe_suspects(bisection.suspects)}"
+                yield f"the failure went away before its bisection had ended: {describe_suspects(bisection.suspects)}"
             else:
                 yield failure.update_outlook(bisection).describe()
         if not life.is_seen_tonight(period):

@@ -85,6 +85,7 @@ def suggest_steps(night_folder: Path, failure: FailureState) -> list[Step]:
 def suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
     if bisection is None or not bisection.command:
         return []
-    return [
-        Step("Read the change" if bisection.state == BisectionState.FOUND else "Find the commit", bisection.command)
-    ]
+    if bisection.state == BisectionState.FOUND:
+        return [Step("Read the change", bisection.command)]
+    is_likely = bisection.state == BisectionState.UNFINISHED and bisection.has_likely_suspect
+    return [Step("Confirm the commit" if is_likely else "Find the commit", bisection.command)]

@@ -100,19 +100,20 @@ def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(
     report = play_night(tmp_path, COMMIT_C, 3)
     suspects = (Suspect(COMMIT_B, SUBJECT, probability), Suspect(COMMIT_C, "Another change", 1 - probability))
     bisection = trace_to(report, "stale-read/follower", COMMIT_B, BisectionState.UNFINISHED)
-    write_bisections(report.folder, [replace(bisection, suspects=suspects, reason="the next night goes on")])
+    write_bisections(report.folder, [replace(bisection, suspects=suspects, reason="the next night continues it")])
     write_campaign_outputs(report)
     (failure_page,) = tmp_path.glob("results/nightly+failures/*.html")
     for page in (read_first_screen(report), failure_page.read_text()):
         banner, _, rest = page.partition("</header>")
         assert since in banner
         assert "Another change" not in banner
-        assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night goes on", rest)
+        assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night continues it", rest)
         assert f"{probability * 100:.0f} %</span>" in rest
+        assert ("Confirm the commit" in rest) == (probability > 0.5)
     assert "Another change" in (report.folder / "summary.md").read_text()
     play_night(tmp_path, COMMIT_A, runs=12)
-    assert re.search("Its bisection stopped when it stayed away: .*Another change", failure_page.read_text())
-    assert "the next night goes on" not in failure_page.read_text()
+    assert re.search("went away before its bisection had ended: .*Another change", failure_page.read_text())
+    assert "the next night continues it" not in failure_page.read_text()
 
 
 @pytest.mark.parametrize(
@@ -256,12 +257,12 @@ def test_seed_with_a_report_is_the_example_although_a_later_one_is_smaller(tmp_p
 def test_marking_a_failure_as_fixed_promises_no_further_bisection(tmp_path, splitbrain):
     report = play_night(tmp_path, COMMIT_C, 3)
     bisection = trace_to(report, "stale-read/follower", COMMIT_B, BisectionState.UNFINISHED)
-    write_bisections(report.folder, [replace(bisection, reason="the next night goes on")])
-    assert "the next night goes on" in splitbrain("triage", cwd=tmp_path).stdout
+    write_bisections(report.folder, [replace(bisection, reason="the next night continues it")])
+    assert "the next night continues it" in splitbrain("triage", cwd=tmp_path).stdout
     marked = splitbrain("triage", "--fixed", "all", cwd=tmp_path).stdout
     (page,) = tmp_path.glob("results/nightly+failures/*.html")
     for text in (marked, page.read_text()):
-        assert "the next night goes on" not in text
+        assert "the next night continues it" not in text
         assert "goes on only if the failure comes again" in text
 
 

@@ -208,5 +208,5 @@ def test_sigterm_during_a_bisection_ends_a_real_night(splitbrain, tmp_path, stor
         assert any(line.startswith("bisecting") for line in night.stderr)
         night.terminate()
         rest = night.stderr.read()
-    assert (night.returncode, "cause 1 of" in rest) == (1, False)
+    assert (night.returncode, "experiment 1 of" in rest) == (1, False)
     assert json.loads((tmp_path / "results/nightly/bisections.json").read_text())[0]["state"] == "unfinished"

@@ -458,7 +458,7 @@ def test_merge_is_the_answer_until_a_later_night_has_searched_inside_it(project,
         (first,) = project.play(19, 4)
     assert project.find_culprit([first]) == 19
     assert "inside the merge, 3 commits are left" in first.describe()
-    assert first.describe().endswith("the next night goes on")
+    assert first.describe().endswith("the next night continues it")
     assert shlex.split(first.command)[-3:] == ["diff", project.commits[5][:12], project.commits[19][:12]]
     assert project.find_culprit(project.play(19)) == 17
 
