@@ -10,7 +10,7 @@ of 20. That is Fisher's exact test, which allows for how little a few failures s
 |---|---|
 | after clean runs that are not convincing | the same period |
 | after convincing ones, or after any if it had been marked as fixed | a new period |
-| in a combination that had been spared, or nearly, while others failed | a new period beside the other one |
+| in a combination that had stayed clean beyond chance while others failed | a new period beside the other one |
 | from which a bisection has found the clean builds to have the failure too | the same period after all |
 | in a combination that then stays clean beyond chance while others fail | a period of its own, which is gone |
 """
@@ -62,12 +62,8 @@ class NightRuns(NamedTuple):
         return self.group is not None and self.group.status == GroupStatus.RISEN
 
     @property
-    def rate(self) -> Rate:
-        return Rate(self.failed, self.able)
-
-    @property
     def rates(self) -> dict[str, Rate]:
-        return {self.combination: self.rate}
+        return {self.combination: Rate(self.failed, self.able)}
 
 
 class Rate(NamedTuple):
@@ -160,7 +156,10 @@ class Period:
 
     @property
     def runs_during(self) -> list[NightRuns]:
-        return self.list_own(self.first.number - 1, self.last.number + 1, self.combinations)
+        """Leaves out those in which another period had the failure."""
+        own = set(map(id, self.sightings))
+        during = self.select(self.first.number - 1, self.last.number + 1, self.combinations)
+        return [each for each in during if not each.group or id(each) in own]
 
     @cached_property
     def _rates(self) -> dict[str, Rate]:
@@ -180,18 +179,13 @@ class Period:
         """Otherwise the rise has been undone, or another has followed it."""
         runs = list(self.select(stored.first_night - 1, math.inf, [stored.bisection.combination]))
         first = max((each for each in runs if each.number == stored.first_night), key=attrgetter("failed"))
-        later = (each.rate for each in _drop_build(runs, first.build) if each.number > first.number)
-        return not any(_is_clearly_higher(first.rate, each) or _is_clearly_higher(each, first.rate) for each in later)
+        later = (each for each in _drop_build(runs, first.build) if each.number > first.number)
+        return not any(_is_clearly_higher(first, each) or _is_clearly_higher(each, first) for each in later)
 
     def select(self, after: int, before: float, combinations: Iterable[str]) -> Iterator[NightRuns]:
         names = set(combinations)
         start, end = bisect_right(self.timeline, after, key=_NUMBER), bisect_left(self.timeline, before, key=_NUMBER)
         return (each for each in self.timeline[start:end] if each.combination in names)
-
-    def list_own(self, after: int, before: float, combinations: Iterable[str]) -> list[NightRuns]:
-        """Leaves out the runs in which another period had the failure."""
-        own = set(map(id, self.sightings))
-        return [each for each in self.select(after, before, combinations) if not each.group or id(each) in own]
 
     def list_clean(self, after: int, before: float, combinations: Iterable[str]) -> list[NightRuns]:
         selected = (each for each in self.select(after, before, combinations) if each.able and not each.group)
@@ -239,10 +233,8 @@ def split_into_periods(
         ]
         going_on = [each for each in periods if each.end_before == math.inf and each not in ended]
         period = next((each for each in reversed(going_on) if sighting.combination in each.combinations), None)
-        if period is None and going_on:
+        if period is None and going_on and (sighting.number in older or not _has_spared(going_on[-1], sighting)):
             period = going_on[-1]
-        if period and sighting.number not in older and _has_spared(period, sighting):
-            period = None
         for each in ended:
             if period is None or sighting.combination in each.combinations:
                 each.end_before = sighting.number
@@ -290,27 +282,20 @@ def _has_ended(period: Period, sighting: NightRuns) -> bool:
 
 
 def _has_spared(period: Period, sighting: NightRuns) -> bool:
-    """Returns whether the sighting's combination has lacked the failure, but for strays, while the period's had it."""
-    own = [each for each in period.sightings if each.combination == sighting.combination]
-    if own and (own[0].number == period.first.number or sighting.is_risen):
-        return False
+    """Returns whether the sighting's combination has lacked the failure while the period's had it."""
     during = period.select(period.first.number - 1, sighting.number, [sighting.combination])
-    clean = _drop_build((each for each in during if not each.group), sighting.build)
-    if not own:
-        return _is_convincing(clean, sighting.rates)
-    earlier = Rate(sum(each.failed for each in own), sum(each.able for each in (*own, *clean)))
-    return bool(clean) and _is_clearly_higher(sighting.rate, earlier)
+    return _is_convincing(_drop_build((each for each in during if not each.group), sighting.build), sighting.rates)
 
 
-def _is_clearly_higher(one: Rate, other: Rate) -> bool:
+def _is_clearly_higher(one: NightRuns, other: NightRuns) -> bool:
     """Returns whether the first rate is more than twice the other, and higher beyond chance."""
-    if one.failed * other.runs <= 2 * other.failed * one.runs:
+    if one.failed * other.able <= 2 * other.failed * one.able:
         return False
     # The integers of `fisher_exact_p_value` would be too long for the runs of a simulated night.
-    runs, failed = one.runs + other.runs, one.failed + other.failed
+    runs, failed = one.able + other.able, one.failed + other.failed
     chances = (
-        _log_binomial(one.runs, count) + _log_binomial(other.runs, failed - count) - _log_binomial(runs, failed)
-        for count in range(one.failed, min(one.runs, failed) + 1)
+        _log_binomial(one.able, count) + _log_binomial(other.able, failed - count) - _log_binomial(runs, failed)
+        for count in range(one.failed, min(one.able, failed) + 1)
     )
     return sum(map(math.exp, chances)) < MAX_CHANCE_OF_GAP
 

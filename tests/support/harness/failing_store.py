@@ -1,6 +1,7 @@
 """A store of registers and its adapter. Its node n1 fails in a chosen way; the nodes share one SQLite file."""
 
 import contextlib
+import itertools
 import json
 import os
 import sqlite3
@@ -20,18 +21,18 @@ def log(text):
 
 
 class Handler(BaseHTTPRequestHandler):
-    requests = 0
+    request_numbers = itertools.count(1)
 
     def do_POST(self):
         statement = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        Handler.requests += 1
+        number = next(self.request_numbers)
         failure, is_first_start = sys.argv[3], Path("starts").read_text() == "x"
-        if Handler.requests == FAIL_AT and is_first_start:
+        if number == FAIL_AT and is_first_start:
             self.fail(failure)
-        if failure == "respawn" and Handler.requests == 10 * FAIL_AT and is_first_start:
+        if failure == "respawn" and number == 10 * FAIL_AT and is_first_start:
             log("INFO serving\n" * 20_000 + "FATAL committed entry 88 is lost")
             os._exit(1)
-        if failure == "panic" and Handler.requests >= FAIL_AT:
+        if failure == "panic" and number >= FAIL_AT:
             self.send_error(503)
             return
         if failure == "hang" and Path("starts").read_text() == "xx" and time.monotonic() < STARTED + 8:

@@ -207,22 +207,6 @@ def test_stray_sighting_does_not_revive_the_commit_or_the_rate_of_a_fixed_bug(tm
     assert left.period.count_by_combination()["sim"].failed == 1
 
 
-@pytest.mark.parametrize("strays", [1, 3])
-def test_return_after_stray_sightings_needs_a_commit_of_its_own(tmp_path, strays):
-    store_answer(tmp_path, "a")
-    between = [make_two(f"c{number}", 1, 5) for number in range(strays)]
-    failures = follow(make_two("a", 20, 5), make_two("b", 0, 5), *between, make_two("d", 30, 5), results=tmp_path)
-    assert outline(failures) == [("Back", ["sim"], False), ("Still there", ["docker", "sim"], False)]
-    assert failures[0].commit_range == ("b", "d")
-    assert [each.count_tonight() for each in failures] == ["30 of 50 runs (sim)", "5 of 50 runs (docker)"]
-
-
-@pytest.mark.parametrize("earlier, tonight", [((0, 1), 3), ((0, 1, 0, 1, 0), 4), ((2, 1), 30)])
-def test_rare_combination_stays_in_its_period(earlier, tonight):
-    nights = (make_two(f"c{number}", failed, 5) for number, failed in enumerate((*earlier, tonight)))
-    assert len(follow(*nights)) == 1
-
-
 @pytest.mark.parametrize("runs_beside, state", [(7, State.UNSEEN), (1, State.GONE)])
 def test_regression_that_passes_while_the_failure_occurs_cannot_show_it_gone(runs_beside, state):
     def make_regression(commit, runs):
