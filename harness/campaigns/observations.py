@@ -90,7 +90,12 @@ def drop_nights_after_fix(
     signatures: Collection[str], nights: Sequence[TargetObservations]
 ) -> list[TargetObservations]:
     """Leaves out each target's nights after the last one in which it had the failure."""
-    last = {night.target: index for index, night in enumerate(nights) if _has_failure(night, signatures)}
+    last: dict[Target, int] = {}
+    earlier_runs: set[str] = set()  # The search history repeats them in later nights.
+    for index, night in enumerate(nights):
+        if _has_failure(replace(night, runs=[each for each in night.runs if each.run not in earlier_runs]), signatures):
+            last[night.target] = index
+        earlier_runs.update(each.run for each in night.runs)
     return [night for index, night in enumerate(nights) if index <= last.get(night.target, -1)]
 
 

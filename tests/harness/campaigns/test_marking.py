@@ -31,6 +31,7 @@ from splitbrain.harness.diagnosis.failure import Failure, identify
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial
+from splitbrain.harness.search.history_file import add_observations
 from splitbrain.harness.util.stats import wilson_interval
 from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
 
@@ -112,8 +113,13 @@ def test_nights_before_the_bug_are_no_evidence(tmp_path):
     assert not triage(tmp_path, known_="all")[0].conditions
 
 
-def test_nights_after_the_fix_are_no_evidence(tmp_path):
-    (group,) = summarize_failure_groups(run_night(tmp_path, *DECISIVE_RUNS))
+@pytest.mark.parametrize("has_search_history", [False, True])
+def test_nights_after_the_fix_are_no_evidence(tmp_path, has_search_history):
+    report = run_night(tmp_path, *DECISIVE_RUNS)
+    (group,) = summarize_failure_groups(report)
+    if has_search_history:
+        plan = replace(report.results.cells[0].plan, out=str(report.folder.parent))
+        add_observations(plan, [record.observation for record in report.results.records])
     run_night(tmp_path, *[Run("power"), KILL_PASS] * 8)
     assert triage(tmp_path, fixed=group.id)[0].evidence == ("needs a power cut: 4 of 4 runs with, 0 of 4 without",)
 
