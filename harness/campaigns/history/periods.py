@@ -11,6 +11,7 @@ of 20. That is Fisher's exact test, which allows for how little a few failures s
 | after clean runs that are not convincing | the same period |
 | after convincing ones, or after any if it had been marked as fixed | a new period |
 | in a combination that had stayed clean beyond chance while others failed | a new period beside the other one |
+| in a combination from which it had gone while it stayed in others | a new period beside the other one |
 | from which a bisection has found the clean builds to have the failure too | the same period after all |
 | in a combination that then stays clean beyond chance while others fail | a period of its own, which is gone |
 """
@@ -23,6 +24,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import pairwise
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -62,8 +64,12 @@ class NightRuns(NamedTuple):
         return self.group is not None and self.group.status == GroupStatus.RISEN
 
     @property
+    def rate(self) -> Rate:
+        return Rate(self.failed, self.able)
+
+    @property
     def rates(self) -> dict[str, Rate]:
-        return {self.combination: Rate(self.failed, self.able)}
+        return {self.combination: self.rate}
 
 
 class Rate(NamedTuple):
@@ -179,8 +185,19 @@ class Period:
         """Otherwise the rise has been undone, or another has followed it."""
         runs = list(self.select(stored.first_night - 1, math.inf, [stored.bisection.combination]))
         first = max((each for each in runs if each.number == stored.first_night), key=attrgetter("failed"))
-        later = (each for each in _drop_build(runs, first.build) if each.number > first.number)
-        return not any(_is_clearly_higher(first, each) or _is_clearly_higher(each, first) for each in later)
+        later = (each.rate for each in _drop_build(runs, first.build) if each.number > first.number)
+        return not any(_is_clearly_higher(first.rate, each) or _is_clearly_higher(each, first.rate) for each in later)
+
+    def split_at_jump(self, combination: str) -> tuple[list[NightRuns], list[NightRuns]] | None:
+        """Returns the runs before and since a new build made the failure clearly more frequent, if it still is."""
+        runs = [each for each in self.runs_during if each.combination == combination and each.able]
+        before = Rate(0, 0)
+        for index, (previous, each) in enumerate(pairwise(runs), start=1):
+            before = Rate(before.failed + previous.failed, before.runs + previous.able)
+            is_higher = _is_clearly_higher(each.rate, before) and _is_clearly_higher(runs[-1].rate, before)
+            if is_higher and _drop_build([previous], each.build):
+                return runs[:index], runs[index:]
+        return None
 
     def select(self, after: int, before: float, combinations: Iterable[str]) -> Iterator[NightRuns]:
         names = set(combinations)
@@ -233,8 +250,9 @@ def split_into_periods(
         ]
         going_on = [each for each in periods if each.end_before == math.inf and each not in ended]
         period = next((each for each in reversed(going_on) if sighting.combination in each.combinations), None)
-        if period is None and going_on and (sighting.number in older or not _has_spared(going_on[-1], sighting)):
-            period = going_on[-1]
+        is_back = any(sighting.combination in each.combinations for each in ended)
+        if period is None and going_on and not is_back:
+            period = going_on[-1] if sighting.number in older or not _has_spared(going_on[-1], sighting) else None
         for each in ended:
             if period is None or sighting.combination in each.combinations:
                 each.end_before = sighting.number
@@ -287,15 +305,15 @@ def _has_spared(period: Period, sighting: NightRuns) -> bool:
     return _is_convincing(_drop_build((each for each in during if not each.group), sighting.build), sighting.rates)
 
 
-def _is_clearly_higher(one: NightRuns, other: NightRuns) -> bool:
+def _is_clearly_higher(one: Rate, other: Rate) -> bool:
     """Returns whether the first rate is more than twice the other, and higher beyond chance."""
-    if one.failed * other.able <= 2 * other.failed * one.able:
+    if one.failed * other.runs <= 2 * other.failed * one.runs:
         return False
     # The integers of `fisher_exact_p_value` would be too long for the runs of a simulated night.
-    runs, failed = one.able + other.able, one.failed + other.failed
+    runs, failed = one.runs + other.runs, one.failed + other.failed
     chances = (
-        _log_binomial(one.able, count) + _log_binomial(other.able, failed - count) - _log_binomial(runs, failed)
-        for count in range(one.failed, min(one.able, failed) + 1)
+        _log_binomial(one.runs, count) + _log_binomial(other.runs, failed - count) - _log_binomial(runs, failed)
+        for count in range(one.failed, min(one.runs, failed) + 1)
     )
     return sum(map(math.exp, chances)) < MAX_CHANCE_OF_GAP
 

@@ -125,7 +125,7 @@ class FailureState(NamedTuple):
     def tonight(self) -> list[NightRuns]:
         count, period = len(self.life.nights), self.period
         combinations = period.combinations if self.life.is_seen_tonight(period) else period.count_by_combination()
-        return period.list_own(count - 2, count, combinations)
+        return list(period.select(count - 2, count, combinations))
 
     @property
     def is_news(self) -> bool:
@@ -191,10 +191,21 @@ class FailureState(NamedTuple):
     def describe_origin(self) -> list[str]:
         """A bisection that has any result says more than the nights."""
         bisection = self.bisection
-        if bisection is None:
-            return self.describe_start()
-        omitted = (f"also left: {each}" for each in bisection.omitted_commits)
-        return [*(() if has_result(bisection) else self.describe_start()), bisection.describe(), *omitted]
+        lines = [] if has_result(bisection) else self.describe_start()
+        if bisection:
+            lines += [bisection.describe(), *(f"also left: {each}" for each in bisection.omitted_commits)]
+        return lines + self.describe_jump()
+
+    def describe_jump(self) -> list[str]:
+        """Returns at most one line. A known failure has a usual rate instead, and a rise gets its own bisection."""
+        if self.state not in {State.OPEN, State.NOT_FIXED}:
+            return []
+        for before, since in filter(None, map(self.period.split_at_jump, self.period.combinations)):
+            night = self._format_night(since[0], [since[0].build])
+            earlier = f"{sum(each.failed for each in before):,} of {sum(each.runs.judged for each in before):,}"
+            scope = f" in {since[0].combination}" if len(self.period.combinations) > 1 else ""
+            return [f"a second bug may have come{scope} on {night}: {count_failed(since)}, and {earlier} before"]
+        return []
 
     def describe_start(self) -> list[str]:
         period = self.period

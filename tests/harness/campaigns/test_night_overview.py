@@ -16,6 +16,7 @@ from splitbrain.harness.campaigns.campaign_outcome import derive_night_lives, su
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.campaigns.output.overview import build_night_overview
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.tallies import CampaignResults
@@ -284,6 +285,15 @@ def play_two_faults(folder, commit, **failing):
 
     campaign = Campaign("nightly", (Matrix(seeds="1..10", faults=("kill", "partition")),), bisect=False)
     return run_fake_campaign(folder / "results", run, campaign, file_folder=folder)
+
+
+@pytest.mark.parametrize("failures, has_warning", [(18, True), (2, False)])
+def test_every_page_warns_of_a_second_bug_if_the_rate_jumps(tmp_path, failures, has_warning):
+    play_night(tmp_path, COMMIT_A, 1, runs=20)
+    report = play_night(tmp_path, COMMIT_B, failures, runs=20)
+    pages = [report.folder / "summary.md", *tmp_path.glob("results/nightly+failures/*.html")]
+    texts = [read_first_screen(report), render_nights_page(tmp_path / "results"), *map(Path.read_text, pages)]
+    assert ["second bug may have come" in text for text in texts] == [has_warning] * 4
 
 
 def test_no_advice_marks_a_failure_as_fixed_while_its_twin_is_there(tmp_path):

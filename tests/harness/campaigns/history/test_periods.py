@@ -202,9 +202,34 @@ def test_return_to_a_combination_that_it_had_left_needs_a_commit_of_its_own(tmp_
 
 def test_stray_sighting_does_not_revive_the_commit_or_the_rate_of_a_fixed_bug(tmp_path):
     store_answer(tmp_path, "a")
-    (left,) = follow(make_two("a", 20, 2), make_two("b", 0, 5), make_two("c", 1, 5), results=tmp_path)
-    assert left.culprit is None
-    assert left.period.count_by_combination()["sim"].failed == 1
+    failures = follow(make_two("a", 20, 2), make_two("b", 0, 5), make_two("c", 1, 5), results=tmp_path)
+    assert outline(failures) == [("Still there", ["docker"], False), ("Back", ["sim"], False)]
+    assert failures[1].period.count_by_combination()["sim"].failed == 1
+
+
+def test_return_after_a_stray_sighting_does_not_inherit_the_commit_of_another_combination(tmp_path):
+    store_answer(tmp_path, "a")
+    counts = zip("abcd", (5, 5, 5, 5), (20, 0, 1, 30), strict=True)
+    failures = follow(*(make_two(*each) for each in counts), results=tmp_path)
+    assert outline(failures) == [("Still there", ["sim"], True), ("Still there", ["docker"], False)]
+    assert [each.count_tonight() for each in failures] == ["5 of 50 runs (sim)", "30 of 50 runs (docker)"]
+
+
+@pytest.mark.parametrize(
+    "counts, expected",
+    [
+        ((1, 0, 0, 30), "(build c3): 30 of 50 runs, and 1 of 150 before"),
+        ((0, 3, 3, 30, 28), "(build c3): 58 of 100 runs, and 6 of 150 before"),
+        ((3, 3, 30, 3), ""),
+        ((1, 0, 1, 4), ""),
+        ((20, 22, 35), ""),
+    ],
+    ids=["tonight", "it lasts", "undone", "chance", "less than twice"],
+)
+def test_jump_of_the_rate_is_not_put_down_to_the_first_commit(counts, expected):
+    (failure,) = follow(*(make_two(f"c{number}", failed, 5) for number, failed in enumerate(counts)))
+    assert [expected in line for line in failure.describe_jump()] == [True] * bool(expected)
+    assert set(failure.describe_jump()) <= set(failure.describe_origin())
 
 
 @pytest.mark.parametrize("runs_beside, state", [(7, State.UNSEEN), (1, State.GONE)])
