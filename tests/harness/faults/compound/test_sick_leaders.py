@@ -157,7 +157,7 @@ def test_leader_may_exit_when_its_disk_hangs(tmp_path):
 def test_outage_is_no_violation_if_the_other_nodes_cannot_serve_alone(tmp_path):
     analysis = analyze_run(run_shared_store(tmp_path, "mode=fixed"))
     assert analysis.outcome == Outcome.PASS
-    assert "none did once it was cut off" in analysis.caveats[0]
+    assert any("none did once it was cut off" in caveat for caveat in analysis.caveats)
 
 
 @pytest.mark.thorough
