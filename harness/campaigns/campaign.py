@@ -122,6 +122,7 @@ def run_campaign(
                 bisections = NightBisections(
                     folder, metadata, commit_log, progress, max_jobs=max_jobs, has_workers=has_workers
                 )
+                bisections.print_warnings()
             dispatcher = JobDispatcher(
                 campaign, folder, metadata, pool, progress, with_experiments=with_experiments, bisections=bisections
             )

@@ -6,6 +6,7 @@ gets all the time that is left, since it is better to finish some than to begin 
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 from collections.abc import Hashable, Sequence
@@ -22,6 +23,8 @@ from splitbrain.harness.campaigns.history.night_counts import summarize_comparis
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import interrupt_after
 
@@ -54,6 +57,11 @@ class NightBisections:
         self._estimated_run_count = -1
         self._trigger_keys: Hashable = None
         self._open_subjects: list[Subject] = []
+
+    def print_warnings(self) -> None:
+        with contextlib.suppress(UsageError, ClusterError):  # The runs report what is wrong with the clone.
+            for warning in self._finder.list_warnings():
+                self._progress.print_message(warning)
 
     def estimate_seconds(self, results: CampaignResults, known: Sequence[KnownFailure]) -> float:
         """Returns how long the bisections would like to have. A slowdown shows only once the runs are over."""

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
 from splitbrain.harness.campaigns.bisection.record import (
@@ -39,7 +40,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_l
 from splitbrain.harness.campaigns.failure_groups import list_earlier_campaign_folders
 from splitbrain.harness.campaigns.history.nights import MAX_EARLIER_NIGHTS, read_earlier_nights
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
-from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
+from splitbrain.harness.campaigns.history.states import FailureState, State, has_result, list_failures
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell
@@ -98,6 +99,13 @@ class SubjectFinder:
         return sorted(
             subjects, key=lambda subject: (not subject.bisection.limit, not subject.is_urgent, -subject.bisection.rate)
         )
+
+    def list_warnings(self) -> Iterator[str]:
+        """Tells before the runs what would keep their failures from being bisected."""
+        cells = (cell for cell in self._metadata.cells if cell.plan.tested_build == DEFAULT_BUILD)
+        for history in dict.fromkeys(filter(None, map(self.open_history, filter(self._can_run_here, cells)))):
+            if files := history.name_changed_files():
+                yield f"warning: no failure can be bisected while the store has {_describe_changes(files)}"
 
     def may_bisect_slowdown(self, cell: Cell) -> bool:
         is_limited = bool(cell.limit) and cell.against.startswith("git:")
@@ -251,9 +259,7 @@ class SubjectFinder:
         if not identity.commit:
             raise UsageError(f"the runs name no commit; is {history.repository.folder} in a git clone?")
         if identity.dirty:
-            files = history.name_changed_files()
-            such_as = f", such as {join_with_and(files)}" if files else ""
-            raise UsageError(f"the build had uncommitted changes{such_as}; commit them, or let git ignore them")
+            raise UsageError(f"the build had {_describe_changes(history.name_changed_files())}")
         if history.is_shallow():
             raise UsageError(SHALLOW_REASON)
         return identity.commit
@@ -284,9 +290,16 @@ class SubjectFinder:
         return Subject(bisection, cell_index)
 
 
+def _describe_changes(files: Sequence[str]) -> str:
+    such_as = f", such as {join_with_and(files)}" if files else ""
+    return f"uncommitted changes{such_as}; commit them, or let git ignore them"
+
+
 def _is_urgent(failure: FailureState) -> bool:
-    """Whether it has just made the night red, whatever further runs show. Those could still refute a rise."""
-    is_news = failure.state.fails_night and failure.state is not State.RISEN and failure.period.night_count == 1
+    """Whether it awaits its first bisection, and the night is red whatever further runs show, unlike for a rise."""
+    period = failure.period
+    is_first_chance = period.night_count == 1 or not any(has_result(each.bisection) for each in period.bisections)
+    is_news = failure.state.fails_night and failure.state is not State.RISEN and is_first_chance
     failed = sum(each.failed for each in failure.tonight)
     return is_news and not failure.group.is_unexplained and failed >= URGENT_SIGHTINGS
 

@@ -43,6 +43,7 @@ from splitbrain.harness.driver.scenario import encode_scenario, generate_scenari
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.stats import Estimate
 from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
 from tests.support.harness.inline_pool import InlinePool
@@ -524,6 +525,19 @@ def test_uncommitted_changes_are_the_reason_and_stay(project):
     assert project.find_culprit(project.play(12, 4)) == 6
 
 
+@pytest.mark.parametrize(
+    "is_changed, build, bisect, count",
+    [(True, "current", True, 1), (False, "current", True, 0), (True, "git:HEAD", True, 0), (True, "current", False, 0)],
+)
+def test_night_warns_of_uncommitted_changes_before_its_runs(project, monkeypatch, is_changed, build, bisect, count):
+    messages = []
+    monkeypatch.setattr(SilentProgress, "print_message", lambda _, line: messages.append((project.now, line)))
+    if is_changed:
+        (project.clone / "store.py").write_text("mine")
+    project.play(0, bisect=bisect, matrix=Matrix(seeds="1..2", builds=(build,), faults=("kill", "pause")))
+    assert [at for at, line in messages if "uncommitted changes, such as store.py" in line] == [0] * count
+
+
 def test_shallow_clone_is_the_reason(project):
     run_git(project.folder, "clone", "--quiet", "--depth=1", f"file://{project.clone}", "shallow")
     project.clone = project.folder / "shallow"
@@ -596,6 +610,12 @@ def test_failure_that_is_still_there_does_not_shorten_every_night(project):
     assert project.play(12, 4, time="9m")[0].is_open
     project.play(12, 3, time="60m", matrix=Matrix(seeds="fresh"))
     assert project.report.results.run_count == 40
+
+
+def test_failure_that_could_not_be_bisected_gets_its_time_in_the_next_night(project):
+    project.play(0)
+    assert project.play(12, 4, dirty=True)[0].state == IMPOSSIBLE
+    assert project.find_culprit(project.play(12, 3, time="60m", matrix=Matrix(seeds="fresh"))) == 6
 
 
 def test_first_bisection_leaves_no_time_for_experiments(project, monkeypatch):
