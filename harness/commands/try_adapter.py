@@ -91,7 +91,7 @@ def check_adapter_conformance(
         if result.has_passed:
             name = f"{adapter.name} ({adapter.capabilities.name})"
             checks = format_count(len(result.steps_run), "check")
-            make_stdout_console().print(f"[green]right[/]    {escape(name)} passed {checks} in {result.seconds:g} s")
+            make_stdout_console().print(f"[green]ok[/]       {escape(name)} passed {checks} in {result.seconds:g} s")
         else:
             print_plain(f"logs     {result.log_folder}")
     raise typer.Exit(EXIT_ADAPTER_WRONG if result.findings else 0)

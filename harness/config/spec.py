@@ -149,11 +149,11 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def builds_name(self) -> str:
-        """Is `target_name`, or names both builds with the tested one first, as in "etcd current (from git:v3.5)"."""
+        """Is `target_name`, or has both builds, the tested one first: "etcd current (upgraded from git:v3.5)"."""
         if not self.other_build:
             return self.target_name
         store = [] if self.system == BUILTIN else [self._store_name]
-        other = f"(from {self.build})" if self.tests_other_build else f"(to {self.other_build})"
+        other = f"(upgraded from {self.build})" if self.tests_other_build else f"(to {self.other_build})"
         return " ".join([*store, self.tested_build, *self.options, other])
 
     @property

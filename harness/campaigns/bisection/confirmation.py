@@ -56,7 +56,7 @@ def does_hold(confirmation: Confirmation, error: float) -> bool:
 
 def describe_progress(confirmation: Confirmation, error: float) -> str:
     needed = _count_needed_passes(confirmation, error)
-    goal = f" ({needed} needed)" if confirmation.parent_runs < needed else ""
+    goal = f" ({needed} runs needed)" if confirmation.parent_runs < needed else ""
     return f"to confirm it: the suspect {confirmation.describe('its parent')}{goal}"
 
 

@@ -215,7 +215,7 @@ class FailureState(NamedTuple):
         if clean := period.clean_before:
             when = "on" if len({each.number for each in clean}) == 1 else "up to"
             doubt = "" if period.has_clear_start else ", too few to rule it out"
-            lines.append(f"not seen in {_count_able(clean)} {when} {self.last_without}{doubt}")
+            lines.append(f"before that, not seen in {_count_able(clean)} {when} {self.last_without}{doubt}")
         elif not lucky_runs:
             lines.append("no night before that is known to have run the same combination, so it may be older")
         return lines
@@ -258,12 +258,14 @@ class FailureState(NamedTuple):
 
 
 def list_failures(lives: Iterable[Life]) -> list[FailureState]:
-    """Violations come before unexplained failures, and those whose commit is known first among them."""
+    """Violations come before unexplained failures, and those whose commit is known or likely first among them."""
 
     def rank(failure: FailureState) -> tuple[object, ...]:
         state, failed = failure.state, sum(each.failed for each in failure.tonight)
         if state.fails_night:
-            return 0, failure.group.is_unexplained, failure.culprit is None, -failed, failure.life.signature
+            has_suspect = failure.bisection is not None and failure.bisection.has_likely_suspect
+            origin = failure.culprit is None, not has_suspect
+            return 0, failure.group.is_unexplained, origin, -failed, failure.life.signature
         return state.rank, -failure.period.last.number, -failed, failure.life.signature
 
     return sorted((FailureState(life, period) for life in lives for period in life.current_periods), key=rank)

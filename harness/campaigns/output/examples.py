@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,11 +55,8 @@ def find_report_links(results: Path, group: GroupSummary, page_folder: Path) -> 
 def suggest_steps(night_folder: Path, failure: FailureState) -> list[Step]:
     """The first one is the next. `night_folder` is that of a night that has had the failure, or of a later one."""
     group, state = failure.group, failure.state
-    triage = [PROGRAM, "triage", relative_to_cwd(night_folder)]
     if state is State.GONE:
-        if failure.is_marked_fixed or failure.is_partly_gone:  # Its id also stands for the part that is left.
-            return []
-        return [Step("Mark as fixed", shlex.join([*triage, "--fixed", group.id]))]
+        return suggest_marking_fixed(night_folder, [failure])
     run = night_folder.parent / group.run
     path = relative_to_cwd(run) if group.run and run.is_dir() else ""
     steps = suggest_steps_of_bisection(failure.bisection)
@@ -78,8 +76,18 @@ def suggest_steps(night_folder: Path, failure: FailureState) -> list[Step]:
         steps += [Step(RUN_SEED, group.command)] if group.command else []
     if state.fails_night:
         label = "Accept this rate" if state is State.RISEN else "Mark as known"
-        steps.append(Step(label, shlex.join([*triage, "--known", group.id])))
+        steps.append(Step(label, _format_triage(night_folder, "--known", group.id)))
     return steps
+
+
+def suggest_marking_fixed(night_folder: Path, gone: Sequence[FailureState]) -> list[Step]:
+    """The id of a failure that is partly gone also stands for the part that is left."""
+    ids = dict.fromkeys(each.group.id for each in gone if not (each.is_marked_fixed or each.is_partly_gone))
+    return [Step("Mark as fixed", _format_triage(night_folder, "--fixed", ",".join(ids)))] if ids else []
+
+
+def _format_triage(night_folder: Path, *options: str) -> str:
+    return shlex.join([PROGRAM, "triage", relative_to_cwd(night_folder), *options])
 
 
 def suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
@@ -88,4 +96,4 @@ def suggest_steps_of_bisection(bisection: Bisection | None) -> list[Step]:
     if bisection.state == BisectionState.FOUND:
         return [Step("Read the change", bisection.command)]
     is_likely = bisection.state == BisectionState.UNFINISHED and bisection.has_likely_suspect
-    return [Step("Confirm the commit" if is_likely else "Find the commit", bisection.command)]
+    return [Step("Confirm it" if is_likely else "Find the commit", bisection.command)]

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
@@ -17,7 +16,13 @@ from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.records import BrokenBuild, name_combinations
 from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
-from splitbrain.harness.campaigns.output.examples import Step, read_overview, suggest_steps, suggest_steps_of_bisection
+from splitbrain.harness.campaigns.output.examples import (
+    Step,
+    read_overview,
+    suggest_marking_fixed,
+    suggest_steps,
+    suggest_steps_of_bisection,
+)
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.overview.summary import Overview
@@ -103,7 +108,7 @@ def _choose_lead(
     broken = {name for build in report.broken_builds for name in build.combinations}
     failing = [each for each in failures if each.state.fails_night and not broken.issuperset(each.period.combinations)]
     if failing and not failing[0].group.is_unexplained:
-        return _lead_with_failure(report.folder, failing)
+        return _lead_with_failure(report, failing)
     if report.broken_builds:
         build = report.broken_builds[0]
         return Lead(build.title, build.describe_start(), broken_build=build)
@@ -113,14 +118,15 @@ def _choose_lead(
         since = each.bisection.summarize() if each.bisection else ""
         return Lead(each.entry.headline, since, suggest_steps_of_bisection(each.bisection), comparison=each)
     if failing:
-        return _lead_with_failure(report.folder, failing)
-    gone = next((each for each in failures if each.state is State.GONE), None)
+        return _lead_with_failure(report, failing)
+    gone = [each for each in failures if each.state is State.GONE]
     if gone and report.ended:
-        return Lead(_format_title(gone, None), gone.describe_state(), suggest_steps(report.folder, gone), gone)
+        title, steps = _format_title(report, gone[0], None), suggest_marking_fixed(report.folder, gone)
+        return Lead(title, gone[0].describe_state(), steps, gone[0])
     return Lead(_describe_night_without_change(report, failures))
 
 
-def _lead_with_failure(night_folder: Path, failing: Sequence[FailureState]) -> Lead:
+def _lead_with_failure(report: CampaignReport, failing: Sequence[FailureState]) -> Lead:
     """Of those with one commit, it prefers one with a picture, and then what clients saw to a broken invariant."""
 
     def rank(overview: Overview | None) -> tuple[bool, bool, bool]:
@@ -128,21 +134,23 @@ def _lead_with_failure(night_folder: Path, failing: Sequence[FailureState]) -> L
 
     commit = failing[0].culprit and failing[0].culprit.commit
     candidates = [each for each in failing if each.culprit and each.culprit.commit == commit] or failing[:1]
-    examples = ((each, read_overview(night_folder.parent, each.group)) for each in candidates)
+    examples = ((each, read_overview(report.folder.parent, each.group)) for each in candidates)
     failure, example = min(examples, key=lambda each: rank(each[1]))
-    steps = suggest_steps(night_folder, failure)
-    return Lead(_format_title(failure, example), failure.describe_state(), steps, failure, example)
+    steps = suggest_steps(report.folder, failure)
+    return Lead(_format_title(report, failure, example), failure.describe_state(), steps, failure, example)
 
 
-def _format_title(failure: FailureState, example: Overview | None) -> str:
+def _format_title(report: CampaignReport, failure: FailureState, example: Overview | None) -> str:
     """The name of an invariant means little to a user, so its rule is quoted, if that fits into a title."""
     group, rule = failure.group, example.rule if example else None
     prefix = parse_signature(group.signature).store
     name = group.title.replace(prefix, "", 1)
     if rule and len(rule.statement) <= MAX_RULE_LENGTH:
         name = f'a violation of the rule "{rule.statement.removesuffix(".")}"'
-    store = f" in {prefix.removesuffix(': ')}" if prefix else ""
-    return f"{failure.label}{store}: {name}"
+    upgrades = {cell.plan.builds_name for cell in report.metadata.cells if cell.plan.other_build}
+    is_of_upgrade = len(group.builds) == 1 and upgrades.issuperset(group.builds)
+    store = next(iter(group.builds)) if is_of_upgrade else prefix.removesuffix(": ")
+    return f"{failure.label} in {store}: {name}" if store else f"{failure.label}: {name}"
 
 
 def _describe_night_without_change(report: CampaignReport, failures: Sequence[FailureState]) -> str:

@@ -110,7 +110,7 @@ def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(
         assert "Another change" not in banner
         assert re.search("(?s)Suspects.*&lt;b&gt;bold.*Another change.*the next night continues it", rest)
         assert f"{probability * 100:.0f} %</span>" in rest
-        assert ("Confirm the commit" in rest) == (probability > 0.5)
+        assert ("Confirm it" in rest) == (probability > 0.5)
     assert "Another change" in (report.folder / "summary.md").read_text()
     play_night(tmp_path, COMMIT_A, runs=12)
     assert re.search("went away before its bisection had ended: .*Another change", failure_page.read_text())
@@ -151,7 +151,7 @@ def test_chart_beside_a_gone_failure_counts_only_that_one(tmp_path):
     screen = read_first_screen(play_night(tmp_path, COMMIT_B, runs=6))
     assert "it was in 4 of 6 runs" in screen
     assert re.findall(r'class="figure".*>(\d+) of 6', screen) == ["4", "0"]
-    assert "Mark the gone failure as fixed" in screen
+    assert "Mark what is gone as fixed" in screen
     assert "Further nights must tell" in screen, "the rare failure is only not seen"
 
 
@@ -285,6 +285,27 @@ def play_two_faults(folder, commit, **failing):
 
     campaign = Campaign("nightly", (Matrix(seeds="1..10", faults=("kill", "partition")),), bisect=False)
     return run_fake_campaign(folder / "results", run, campaign, file_folder=folder)
+
+
+def test_page_says_why_a_failure_was_not_bisected(tmp_path):
+    report = play_night(tmp_path, COMMIT_C, 3)
+    bisection = trace_to(report, "stale-read/follower", COMMIT_B, BisectionState.IMPOSSIBLE)
+    write_bisections(report.folder, [replace(bisection, suspects=(), reason="the build had uncommitted changes")])
+    write_campaign_outputs(report)
+    assert re.search("(?s)Not bisected.*The build had uncommitted changes", read_first_screen(report))
+
+
+def test_failure_with_a_likely_suspect_leads_a_more_frequent_one(tmp_path):
+    report = play_night(tmp_path, COMMIT_C, [STALE_FOLLOWER_READ] * 3 + [VIOLATION_BY_BUG["bug:no-dedup"]])
+    assert build_overview(report).lead.failure.life.signature == "stale-read/follower"
+    write_bisections(report.folder, [trace_to(report, "exactly-once", COMMIT_B, BisectionState.UNFINISHED)])
+    assert build_overview(report).lead.since.startswith(f"probably since {COMMIT_B[:12]}")
+
+
+def test_one_command_marks_all_failures_that_are_gone(tmp_path):
+    groups = summarize_failure_groups(play_night(tmp_path, COMMIT_A, THREE_FAILURES * 2))
+    (step,) = build_overview(play_night(tmp_path, COMMIT_B, runs=30)).lead.steps
+    assert set(step.command.rpartition(" --fixed ")[2].split(",")) == {group.id for group in groups}
 
 
 @pytest.mark.parametrize("failures, has_warning", [(18, True), (2, False)])

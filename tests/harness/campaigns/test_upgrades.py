@@ -100,19 +100,20 @@ def test_night_passes_a_new_format_until_it_loses_the_old_data(splitbrain, proje
     good = change_format(project, [".v2", ".v1"], "Write a new format")
     status, summary = run_night(splitbrain, project)
     assert status == 0
-    assert f"adapter current (from git:v1) at {good[:12]}" in summary
+    assert f"adapter current (upgraded from git:v1) at {good[:12]}" in summary
 
     for table in (runs(project / "results"), runs(project / "results", every_seed=True)):
-        assert set(zip(table.build, table.commit, strict=True)) == {("adapter current (from git:v1)", good)}
+        assert set(zip(table.build, table.commit, strict=True)) == {("adapter current (upgraded from git:v1)", good)}
     guilty = change_format(project, [".v2"], "Forget the old format")
     (project / "store/notes.txt").write_text("A later change.")
     bad = commit_all(project / "store", "Add notes")
     status, summary = run_night(splitbrain, project, bisect=bisect)
     assert status == 1
-    assert f"adapter current (from git:v1) at {bad[:12]}" in summary
-    assert "adapter current (from git:v1)" in splitbrain("triage", cwd=project).stdout
+    assert f"adapter current (upgraded from git:v1) at {bad[:12]}" in summary
+    assert "New in adapter current (upgraded from git:v1): " in summary
+    assert "adapter current (upgraded from git:v1)" in splitbrain("triage", cwd=project).stdout
     (page,) = project.glob("results/nightly+failures/*.html")
-    assert "adapter current (from git:v1)" in page.read_text()
+    assert "adapter current (upgraded from git:v1)" in page.read_text()
     if bisect:
         assert splitbrain("replay", "latest-violation", "--build", "current", cwd=project).returncode == 1
         assert splitbrain("replay", "latest-violation", "--build", f"git:{good}", cwd=project).returncode == 0
@@ -149,8 +150,8 @@ def test_matrix_that_would_test_no_upgrade_is_refused(tmp_path, keys, message):
 @pytest.mark.parametrize(
     "build, other_build, name",
     [
-        ("git:v1", "current", "etcd current (from git:v1)"),
-        ("git:v1", "git:main", "etcd git:main (from git:v1)"),
+        ("git:v1", "current", "etcd current (upgraded from git:v1)"),
+        ("git:v1", "git:main", "etcd git:main (upgraded from git:v1)"),
         ("current", "git:v1", "etcd current (to git:v1)"),
         ("git:v1", "", "etcd git:v1"),
     ],
@@ -169,7 +170,9 @@ def test_each_run_of_chaos_upgrades_early(tmp_path):
         assert any(fault.family == "version" for fault in faults[:5])
 
 
-@pytest.mark.parametrize("broken, name", [("v1", "adapter git:v1"), ("main", "adapter current (from git:v1) at ")])
+@pytest.mark.parametrize(
+    "broken, name", [("v1", "adapter git:v1"), ("main", "adapter current (upgraded from git:v1) at ")]
+)
 def test_night_blames_the_build_that_does_not_compile(splitbrain, project, broken, name):
     make = "    make = [sys.executable, '-c', 'import ast; ast.parse(open(\"server.py\").read())']\n"
     (project / "adapter.py").write_text(ADAPTER + make)
@@ -202,7 +205,7 @@ def test_night_blames_the_commit_whose_image_does_not_build(splitbrain, project)
     commit_all(project / "store", "Break the image")
     (project / "nightly.toml").write_text(CAMPAIGN.format(bisect="false", count=3) + 'clusters = ["docker"]\n')
     assert splitbrain("campaign", "nightly.toml", "--jobs", "1", cwd=project).returncode == 4
-    assert "The build adapter current (from git:v1)" in (project / "results/nightly/summary.md").read_text()
+    assert "The build adapter current (upgraded from git:v1)" in (project / "results/nightly/summary.md").read_text()
 
 
 @pytest.mark.parametrize("build, other_build", [("bug:no-dedup", "current"), ("current", "bug:no-dedup")])

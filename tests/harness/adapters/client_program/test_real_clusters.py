@@ -102,7 +102,7 @@ def test_starter_passes_the_adapter_check_and_finds_the_stale_read(
 ) -> None:
     adapter = create_starter(splitbrain, tmp_path, language)
     check = splitbrain("try", adapter, cwd=tmp_path)
-    assert any(line.startswith("right") for line in check.stdout.splitlines()), check.stdout + check.stderr
+    assert any(line.startswith("ok ") for line in check.stdout.splitlines()), check.stdout + check.stderr
     run = splitbrain("run", "--system", adapter, *SHORT_RUN, "--faults", "partition", "--out", str(tmp_path / "out"))
     assert run.returncode == 1, run.stdout + run.stderr
     history = read_jsonl(find_run_folder(tmp_path / "out") / "history.jsonl")

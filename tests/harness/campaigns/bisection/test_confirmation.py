@@ -47,7 +47,7 @@ def test_progress_says_how_many_passes_the_parent_needs():
     progress = Mock()
     search = bisect(fail_from(12), progress=progress)
     lines = [call.args[0] for call in progress.print_message.call_args_list]
-    assert any("its parent in 0 of 5 (22 needed)" in line for line in lines)
+    assert any("its parent in 0 of 5 (22 runs needed)" in line for line in lines)
     assert search.conclude().answer.confirmation.parent_runs == 22
 
 
