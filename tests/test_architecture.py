@@ -255,6 +255,17 @@ def test_there_are_no_import_cycles() -> None:
     assert dependencies == {}
 
 
+def test_harness_has_no_simple_queue() -> None:
+    """In Python 3.11, its `get` waits forever if the thread is descheduled for longer than the timeout."""
+    uses = [
+        f"{module.relative_path}:{node.lineno}"
+        for module in parse_modules("harness")
+        for node in module.nodes
+        if isinstance(node, ast.Attribute) and node.attr == "SimpleQueue"
+    ]
+    assert uses == []
+
+
 def test_imports_use_the_installed_name() -> None:
     """Imports start with `splitbrain.`, so a user's `checker` cannot shadow ours. Standalone packages are relative."""
     problems = []

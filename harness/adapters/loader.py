@@ -606,7 +606,7 @@ def main() -> int:
     path = Path(selected_adapter.file)
     # The loading thread puts two items into this queue: None once the adapter is imported, and then the `LoadResult`.
     # If the thread fails, its last item is an error message.
-    results: queue.SimpleQueue[LoadResult | str | None] = queue.SimpleQueue()
+    results: queue.Queue[LoadResult | str | None] = queue.Queue()
     exit_status = 0
 
     def load_and_report() -> None:

@@ -70,7 +70,7 @@ class LogTailer:
         self._skips_append_events = True
         self._closing = threading.Event()
         # The nodes that have exited. Putting None in the queue wakes up the reader thread without reporting an exit.
-        self._exited_nodes: queue.SimpleQueue[ClusterNode | None] = queue.SimpleQueue()
+        self._exited_nodes: queue.Queue[ClusterNode | None] = queue.Queue()
         self._thread = threading.Thread(target=self._tail_until_closed, name="node-events", daemon=True)
         self._thread.start()
         for node in self._nodes:

@@ -28,7 +28,7 @@ class CallThreads:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._idle_inboxes: list[queue.SimpleQueue[PendingCall]] = []
+        self._idle_inboxes: list[queue.Queue[PendingCall]] = []
         self._calls_by_thread_id: dict[int, PendingCall] = {}
 
     def run_in_new_thread(self, call: PendingCall) -> None:
@@ -64,7 +64,7 @@ class CallThreads:
                 self._calls_by_thread_id.pop(thread, None)
 
     def _serve_calls_until_idle(self, call: PendingCall) -> None:
-        inbox: queue.SimpleQueue[PendingCall] = queue.SimpleQueue()
+        inbox: queue.Queue[PendingCall] = queue.Queue()
         while True:
             self._run_and_track_call(call)
             with self._lock:

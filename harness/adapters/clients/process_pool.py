@@ -84,7 +84,7 @@ class ClientProcess:
         self._is_closed = False
         self._has_secrets = bool(list_known_secrets())
         self._call_ids = itertools.count(START_CALL_ID + 1)
-        self._reply_queues: dict[int, queue.SimpleQueue[AdapterReply]] = {START_CALL_ID: queue.SimpleQueue()}
+        self._reply_queues: dict[int, queue.Queue[AdapterReply]] = {START_CALL_ID: queue.Queue()}
         self._send_lock = threading.Lock()
         self._request_pipe_by_worker: dict[int, FileIO] = {}
         self._output_decoder = FrameDecoder(OperationDone | ContractViolation)
@@ -170,7 +170,7 @@ class ClientProcess:
     def call_adapter(self, method: str, arguments: tuple[Any, ...], timeout_seconds: float, **flags: bool) -> Any:
         """Returns the result of an adapter method. Raises `AdapterError` with the method's error and its location."""
         call_id = next(self._call_ids)
-        self._reply_queues[call_id] = queue.SimpleQueue()
+        self._reply_queues[call_id] = queue.Queue()
         self.send_control_message(AdapterCall(call_id, method, timeout_seconds, arguments, **flags))
         result = self._await_reply(call_id, timeout_seconds + REPLY_MARGIN_SECONDS, f"{method}()")
         is_evidence = method == "probe_server" or is_custom_fault_method(method)
