@@ -33,7 +33,7 @@ from splitbrain.harness.diagnosis.signatures import (
 )
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.classification import (
@@ -294,7 +294,7 @@ def summarize_run_for_campaign(record: RunResult) -> SeedResult:
         is_idle=classify_run(record).run_class is RunClass.IDLE,
         symptoms=format_failures(symptoms),
         unexplained=tuple(name for name, finding in (failures | symptoms).items() if finding.is_unexplained),
-        has_broken_invariant=any(finding.check == Check.INVARIANT for finding in record.findings),
+        has_broken_invariant=record.has_broken_invariant,
     )
 
 

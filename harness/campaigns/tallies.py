@@ -33,7 +33,7 @@ from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -485,8 +485,7 @@ class CampaignResults:
 
 def _has_started(record: RunResult) -> bool:
     """Nodes that have broken an invariant of Raft were running, even if no client had begun."""
-    has_broken_invariant = any(finding.check == Check.INVARIANT for finding in record.findings)
-    return record.outcome == Outcome.PASS or any(record.operations.values()) or has_broken_invariant
+    return record.outcome == Outcome.PASS or any(record.operations.values()) or record.has_broken_invariant
 
 
 def _was_stopped(row: SeedResult, planned_seconds: float) -> bool:
