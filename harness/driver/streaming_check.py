@@ -1,6 +1,6 @@
 """Checks the history of a run while it is being written, so that the run can stop at its first violation.
 
-Each workload gets its own checker process, so that a long linearizability search never delays the test. A workload's
+The checker has a process of its own, so that a long linearizability search never delays the test. A workload's
 invariants need no search, so the harness evaluates them itself. These checks serve only to stop the run early. The
 verdict always comes from checking the whole history after the run.
 """
@@ -13,10 +13,9 @@ import os
 import shutil
 import subprocess
 import sys
-import tempfile
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 from splitbrain.checker import rules
 from splitbrain.checker.history import OK, EventPairer
@@ -26,54 +25,57 @@ from splitbrain.workloads.invariant_checker import evaluate_response_invariant
 from splitbrain.workloads.invariant_evaluation import InvariantError
 from splitbrain.workloads.invariants import InvariantWorkload
 
-VIOLATION_EXIT_CODE = 1
-NO_IDLE_TIMEOUT_SECONDS = "1e9"
+CHECKER_MODULE = "splitbrain.harness.driver.streaming_check_process"
+PIPE_CAPACITY_BYTES = 1 << 16
 
 
 class StreamingChecks:
-    """Runs one checker process for each workload. The checkers never outlive the harness.
+    """Runs the checker process, which never outlives the harness.
 
     An anomaly that may get one of the `marked` signatures does not count, and ends the check of its workload.
     """
 
     def __init__(self, history: Path, workloads: Iterable[str], marked: Collection[str] = ()) -> None:
         self._marked = marked
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._outputs: dict[str, IO[bytes]] = {}  # that have not been read
+        self._searched: list[str] = []  # the workloads of the process
+        self._rules: dict[str, str | None] = {}  # of those whose check has ended; None if without an anomaly
         self._invariant_monitors: list[InvariantMonitor] = []
         self._has_violation = False
         for workload in workloads:
             if not (declaration := WORKLOADS[workload].invariants):
-                self._outputs[workload] = output = tempfile.TemporaryFile()  # noqa: SIM115 - until `close`
-                self._processes[workload] = _start_checker_process(history, workload, output)
+                self._searched.append(workload)
             elif not self._may_be_marked(rules.BROKEN_INVARIANT):
                 self._invariant_monitors.append(InvariantMonitor(history, declaration))
+        self._process = _start_checker_process(history, self._searched) if self._searched else None
 
     def has_found_violation(self) -> bool:
-        for workload in [each for each in self._outputs if self._processes[each].poll() == VIOLATION_EXIT_CODE]:
-            with self._outputs.pop(workload) as output:
-                self._has_violation |= not (self._marked and self._may_be_marked(_read_rule(output)))
+        self._read_endings()
         return self._has_violation or any(monitor.has_found_violation() for monitor in self._invariant_monitors)
+
+    def _read_endings(self) -> None:
+        if self._process is None or self._process.stdout is None or self._process.stdout.closed:
+            return
+        lines: bytes | None = self._process.stdout.read(PIPE_CAPACITY_BYTES)
+        if lines == b"":  # The process has exited. None would mean that it has written nothing new.
+            self._rules = dict.fromkeys(self._searched) | self._rules
+        for workload, rule in map(json.loads, (lines or b"").splitlines()):
+            self._rules[workload] = rule
+            self._has_violation |= rule is not None and not self._may_be_marked(rule)
 
     def _may_be_marked(self, rule: str) -> bool:
         return any(not rule or may_turn_out_as(rule, signature) for signature in self._marked)
 
     def workloads_with_dead_checker(self) -> list[str]:
-        """Returns the workloads whose checker process has exited without finding a violation."""
-        return [
-            workload
-            for workload, process in self._processes.items()
-            if process.poll() not in {None, VIOLATION_EXIT_CODE}
-        ]
+        """Returns the workloads whose check has ended without finding an anomaly."""
+        self._read_endings()
+        return [workload for workload, rule in self._rules.items() if rule is None]
 
     def close(self) -> list[str]:
-        """Kills all checker processes. Returns the workloads whose checker had already crashed."""
+        """Kills the checker process. Returns the workloads whose check had already crashed."""
         unchecked_workloads = self.workloads_with_dead_checker()
-        for process in self._processes.values():
-            process.kill()
-            process.wait()
-        for output in self._outputs.values():
-            output.close()
+        if self._process is not None:
+            with self._process:  # closes the pipe and waits
+                self._process.kill()
         return unchecked_workloads
 
 
@@ -107,37 +109,21 @@ class InvariantMonitor:
         return [json.loads(line) for line in lines]
 
 
-def _read_rule(output: IO[bytes]) -> str:
-    output.seek(0)
-    try:
-        return json.load(output).get("rule") or ""
-    except ValueError:  # Python exits with the same status after an exception.
-        return ""
-
-
-def _start_checker_process(history: Path, workload: str, output: IO[bytes]) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-P", "-m", "splitbrain.checker", str(history)]
-    command += ["--json", "--follow", "--idle", NO_IDLE_TIMEOUT_SECONDS, "--parent", str(os.getpid())]
-    command += ["--workload", workload, "--model", WORKLOADS[workload].model]
-    command += _model_options_to_argv(WORKLOADS[workload].options)
+def _start_checker_process(history: Path, workloads: Iterable[str]) -> subprocess.Popen[bytes]:
+    models = {name: (WORKLOADS[name].model, dict(WORKLOADS[name].options)) for name in workloads}
+    command = [sys.executable, "-P", "-m", CHECKER_MODULE, str(history), str(os.getpid()), json.dumps(models)]
     if shutil.which("nice"):
         # The checker runs at low priority, so that it does not slow down the nodes and clients.
         command = ["nice", "-n", "10", *command]
-    return subprocess.Popen(
+    process = subprocess.Popen(
         command,
+        bufsize=0,
         env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},  # Otherwise numpy would start idle threads that spin.
         stdin=subprocess.DEVNULL,
-        stdout=output,
+        stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         start_new_session=True,  # Ctrl-C must reach only the harness, which then kills the checker.
     )
-
-
-def _model_options_to_argv(options: Mapping[str, Any]) -> list[str]:
-    argv = []
-    for name, value in options.items():
-        if name == "init":
-            argv += ["--init", json.dumps(value)]
-        else:
-            argv.append(f"--{name.replace('_', '-')}")
-    return argv
+    assert process.stdout is not None
+    os.set_blocking(process.stdout.fileno(), False)
+    return process

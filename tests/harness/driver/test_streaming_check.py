@@ -1,22 +1,22 @@
-"""Tests the checker processes that follow the history of a run while it is being written."""
+"""Tests the checker process that follows the history of a run while it is being written."""
 
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness.cli import RunCli
-
-TIMEOUT_SECONDS = 60.0
+from tests.support.harness.real_time_polling import wait_until
 
 
 def format_event(workload: str, process: int, kind: str, f: str, value: Any = None) -> str:
@@ -25,7 +25,7 @@ def format_event(workload: str, process: int, kind: str, f: str, value: Any = No
 
 
 @pytest.mark.thorough
-def test_checker_process_exits_when_it_finds_a_violation(tmp_path: Path) -> None:
+def test_violation_of_one_workload_is_found_while_the_file_grows(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     invocations = format_event("register", 0, "invoke", "write", 1) + format_event("append", 1, "invoke", "append", 1)
     history.write_text(
@@ -36,13 +36,9 @@ def test_checker_process_exits_when_it_finds_a_violation(tmp_path: Path) -> None
         assert not checks.has_found_violation()
         with history.open("a") as file:
             file.write(format_event("append", 1, "invoke", "read") + format_event("append", 1, "ok", "read", []))
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not checks.has_found_violation() and time.monotonic() < deadline:
-            time.sleep(0.05)
-        assert checks.has_found_violation()
+        wait_until(checks.has_found_violation)
     finally:
         assert checks.close() == []
-    assert checks.workloads_with_dead_checker() == ["register"]  # `close` has killed the other checker.
 
 
 def test_lost_bank_transfer_is_found_by_check_and_by_the_streaming_check(tmp_path: Path, splitbrain: RunCli) -> None:
@@ -57,13 +53,7 @@ def test_lost_bank_transfer_is_found_by_check_and_by_the_streaming_check(tmp_pat
     assert result.returncode == 1, result.stderr
     checks = StreamingChecks(history, ["bank"])
     try:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while (
-            not checks.has_found_violation()
-            and not checks.workloads_with_dead_checker()
-            and time.monotonic() < deadline
-        ):
-            time.sleep(0.05)
+        wait_until(lambda: checks.has_found_violation() or checks.workloads_with_dead_checker())
         assert checks.has_found_violation()
     finally:
         checks.close()
@@ -71,11 +61,62 @@ def test_lost_bank_transfer_is_found_by_check_and_by_the_streaming_check(tmp_pat
 
 def test_checker_that_cannot_read_the_history_is_reported_as_dead(tmp_path: Path) -> None:
     checks = StreamingChecks(tmp_path / "missing", ["register"])
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while checks.workloads_with_dead_checker() != ["register"] and time.monotonic() < deadline:
-        time.sleep(0.05)
+    wait_until(checks.workloads_with_dead_checker)
     assert not checks.has_found_violation()
     assert checks.close() == ["register"]
+
+
+def declare_register_with_model(monkeypatch, folder, body):
+    """Declares the workload `own`, whose model is the built-in register with `body` added."""
+    model = folder / "own.py"
+    model.write_text(f"from splitbrain.checker.models.registers import Register\nclass Own(Register):\n    {body}\n")
+    monkeypatch.setitem(WORKLOADS, "own", replace(WORKLOADS["register"], name="own", model=f"{model}:Own"))
+
+
+def format_stale_read(workload):
+    lines = [("invoke", "write", 1), ("ok", "write", 1), ("invoke", "read"), ("ok", "read", 2)]
+    return "".join(format_event(workload, 0, *line) for line in lines)
+
+
+def test_check_that_crashes_is_no_violation_and_leaves_the_others_running(tmp_path, monkeypatch):
+    declare_register_with_model(monkeypatch, tmp_path, "def effect(self, op): raise MemoryError")
+    history = tmp_path / "history.jsonl"
+    history.write_text(format_stale_read("own"))
+    checks = StreamingChecks(history, ["own", "register"])
+    try:
+        wait_until(lambda: checks.has_found_violation() or checks.workloads_with_dead_checker())
+        assert not checks.has_found_violation()
+        with history.open("a") as file:
+            file.write(format_stale_read("register"))
+        wait_until(checks.has_found_violation)
+    finally:
+        unchecked = checks.close()
+    assert unchecked == ["own"]
+
+
+def test_check_that_prints_and_hangs_does_not_hold_up_the_others(tmp_path, monkeypatch):
+    hanging = tmp_path / "hanging"
+    body = f"def effect(self, op): print('[', flush=True); open({str(hanging)!r}, 'w'); __import__('time').sleep(600)"
+    declare_register_with_model(monkeypatch, tmp_path, body)
+    history = tmp_path / "history.jsonl"
+    history.write_text(format_stale_read("own"))
+    checks = StreamingChecks(history, ["own", "register"])
+    try:
+        wait_until(hanging.exists)
+        with history.open("a") as file:
+            file.write(format_stale_read("register"))
+        wait_until(checks.has_found_violation)
+    finally:
+        unchecked = checks.close()
+    assert unchecked == []
+
+
+def test_model_that_cannot_be_loaded_is_reported_as_dead(tmp_path, monkeypatch):
+    declare_register_with_model(monkeypatch, tmp_path, "no Python")
+    checks = StreamingChecks(tmp_path / "history.jsonl", ["own"])
+    wait_until(checks.workloads_with_dead_checker)
+    assert not checks.has_found_violation()
+    assert checks.close() == ["own"]
 
 
 @pytest.mark.slow
