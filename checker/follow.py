@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
+import msgspec
+
 from .budget import Budget
 from .check import Interrupted
 from .file_check import INTERRUPTED_REASON, TIME, check_file
@@ -34,7 +36,7 @@ from .models.operation_name_aliases import normalize_function_name
 from .questions import InputError
 from .streaming import Checker
 from .untested_history import NOTHING_TESTED
-from .value_interning import TOO_DEEP, enforce_nesting_limit
+from .value_interning import MAX_NESTING, TOO_DEEP, enforce_nesting_limit
 from .verdict import INVALID, UNKNOWN, Verdict
 
 _POLL_SECONDS = 0.05
@@ -345,10 +347,18 @@ class _LineFeeder:
         return verdict
 
 
+def _decode_json(text: bytes) -> Any:
+    try:
+        return msgspec.json.decode(text)
+    except ValueError:  # Python's decoder is slower, but it also takes NaN and a byte order mark.
+        return json.loads(text, parse_constant=convert_nan_or_infinity_to_string)
+
+
 def _parse_event(line: int, text: bytes, model: Model | None, fields: FieldRoles) -> dict[str, Any]:
     try:
-        event = json.loads(text, parse_constant=convert_nan_or_infinity_to_string)
-        enforce_nesting_limit(event, depth=0)
+        event = _decode_json(text)
+        if text.count(b"[") + text.count(b"{") > MAX_NESTING:
+            enforce_nesting_limit(event, depth=0)
     except RecursionError:
         raise HistoryError(TOO_DEEP, line) from None
     except ValueError as error:

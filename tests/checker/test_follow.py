@@ -90,6 +90,15 @@ def test_following_stops_at_the_first_violation(model: str | None, start_writer:
     assert writer.pieces == ["never written"]
 
 
+@pytest.mark.parametrize("written, other", [(float("nan"), float("inf")), (1 << 65, (1 << 65) + 1)])
+def test_following_reads_unusual_numbers_exactly(written, other, start_writer):
+    write = event_line(0, "invoke", "write", written) + event_line(0, "ok", "write", written)
+    reads = [event_line(1, "invoke", "read") + event_line(1, "ok", "read", value) for value in (written, other)]
+    writer = start_writer(write, *reads, "never written")
+    assert check_growing_history_file(FollowOptions(writer.path, make_model("register"))).verdict == "invalid"
+    assert writer.pieces == ["never written"]
+
+
 def test_following_stops_when_the_file_is_idle(start_writer: StartWriter) -> None:
     reports: list[FollowProgress] = []
     writer = start_writer(WRITE, event_line(1, "invoke", "write", 2))
