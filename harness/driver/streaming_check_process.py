@@ -1,7 +1,7 @@
 """The process that checks the workloads of a run while its history grows, for `streaming_check.py`.
 
-Starting Python and importing the checker cost more than checking a run, so all workloads share one process. Each has a
-thread, so that a long search in one does not hold up the others.
+Starting Python and importing the checker cost more than checking a run, so all workloads share one process, and with it
+one budget of memory. Each has a thread, so that a long search in one does not hold up the others.
 
 The arguments are the path of the history, the pid of the harness, and JSON that maps each workload to its model and
 that model's options. When the check of a workload ends, the process prints `[workload, rule]`. The rule is that of the
@@ -16,16 +16,22 @@ import os
 import sys
 import threading
 from pathlib import Path
+from typing import Any
 
 from splitbrain.checker.file_check import resolve_model
 from splitbrain.checker.follow import FollowOptions, check_growing_history_file
 from splitbrain.checker.verdict import INVALID
+from splitbrain.harness.process.pdeathsig import die_with_parent
+
+_MODEL_LOCK = threading.Lock()  # Loading a user's model changes `sys.modules`.
 
 
-def follow_workload(options: FollowOptions, output_fd: int) -> None:
+def follow_workload(options: FollowOptions, model_name: str, model_options: dict[str, Any], output_fd: int) -> None:
     rule = None
     try:
-        verdict = check_growing_history_file(options)
+        with _MODEL_LOCK:
+            model = resolve_model(model_name, model_options.pop("init", None), model_options)
+        verdict = check_growing_history_file(options._replace(model=model))
         if verdict.verdict == INVALID:
             rule = verdict.rule
     finally:
@@ -33,13 +39,17 @@ def follow_workload(options: FollowOptions, output_fd: int) -> None:
 
 
 def main() -> None:
+    history, parent_pid, models = sys.argv[1:]
+    die_with_parent(int(parent_pid))
     output_fd = os.dup(sys.stdout.fileno())
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # A user's model may print.
-    history, parent_pid, models = sys.argv[1:]
-    for workload, (name, model_options) in json.loads(models).items():
-        model = resolve_model(name, model_options.pop("init", None), model_options)
-        options = FollowOptions(Path(history), model, workload, idle_seconds=math.inf, parent_pid=int(parent_pid))
-        threading.Thread(target=follow_workload, args=(options, output_fd)).start()
+    threads = []
+    for workload, (model_name, model_options) in json.loads(models).items():
+        options = FollowOptions(Path(history), None, workload, idle_seconds=math.inf, parent_pid=int(parent_pid))
+        threads.append(threading.Thread(target=follow_workload, args=(options, model_name, model_options, output_fd)))
+        threads[-1].start()
+    for thread in threads:
+        thread.join()  # Otherwise Python would begin to shut down, and refuse some imports.
 
 
 if __name__ == "__main__":

@@ -246,7 +246,6 @@ def test_workload_option_selects_one_of_several_workloads(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are looked up in /proc")
 def test_follower_exits_when_its_parent_is_killed(tmp_path: Path) -> None:
-    """A run that is killed must not leave its checker process behind."""
     path = tmp_path / "history.jsonl"
     path.write_text(WRITE)
     code = (

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import select
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -66,28 +70,39 @@ def test_checker_that_cannot_read_the_history_is_reported_as_dead(tmp_path: Path
     assert checks.close() == ["register"]
 
 
-def declare_register_with_model(monkeypatch, folder, body):
-    """Declares the workload `own`, whose model is the built-in register with `body` added."""
-    model = folder / "own.py"
-    model.write_text(f"from splitbrain.checker.models.registers import Register\nclass Own(Register):\n    {body}\n")
-    monkeypatch.setitem(WORKLOADS, "own", replace(WORKLOADS["register"], name="own", model=f"{model}:Own"))
+def write_model(folder, body):
+    """Writes a user's model, which is the built-in register with `body` added, and returns its name."""
+    path = folder / "own.py"
+    path.write_text(f"from splitbrain.checker.models.registers import Register\nclass Own(Register):\n    {body}\n")
+    return f"{path}:Own"
 
 
-def format_stale_read(workload):
+def declare_own_workload(monkeypatch, model):
+    monkeypatch.setitem(WORKLOADS, "own", replace(WORKLOADS["register"], name="own", model=model))
+
+
+def write_hanging_model(folder):
+    """Its first operation prints, and writes the pid of the checker process to the file `pid`."""
+    write_pid = f"open({str(folder / 'pid')!r}, 'w').write(str(os.getpid()))"
+    return write_model(folder, f"def effect(*_): import os, time; print('[', flush=True); {write_pid}; time.sleep(600)")
+
+
+def format_wrong_read(workload):
     lines = [("invoke", "write", 1), ("ok", "write", 1), ("invoke", "read"), ("ok", "read", 2)]
     return "".join(format_event(workload, 0, *line) for line in lines)
 
 
-def test_check_that_crashes_is_no_violation_and_leaves_the_others_running(tmp_path, monkeypatch):
-    declare_register_with_model(monkeypatch, tmp_path, "def effect(self, op): raise MemoryError")
+@pytest.mark.parametrize("body", ["def effect(self, op): raise MemoryError", "no Python"])
+def test_check_that_crashes_is_no_violation_and_leaves_the_others_running(tmp_path, monkeypatch, body):
+    declare_own_workload(monkeypatch, write_model(tmp_path, body))
     history = tmp_path / "history.jsonl"
-    history.write_text(format_stale_read("own"))
-    checks = StreamingChecks(history, ["own", "register"])
+    history.write_text(format_wrong_read("own"))
+    checks = StreamingChecks(history, ["append", "own", "register"])
     try:
         wait_until(lambda: checks.has_found_violation() or checks.workloads_with_dead_checker())
         assert not checks.has_found_violation()
         with history.open("a") as file:
-            file.write(format_stale_read("register"))
+            file.write(format_wrong_read("register"))
         wait_until(checks.has_found_violation)
     finally:
         unchecked = checks.close()
@@ -95,28 +110,54 @@ def test_check_that_crashes_is_no_violation_and_leaves_the_others_running(tmp_pa
 
 
 def test_check_that_prints_and_hangs_does_not_hold_up_the_others(tmp_path, monkeypatch):
-    hanging = tmp_path / "hanging"
-    body = f"def effect(self, op): print('[', flush=True); open({str(hanging)!r}, 'w'); __import__('time').sleep(600)"
-    declare_register_with_model(monkeypatch, tmp_path, body)
+    declare_own_workload(monkeypatch, write_hanging_model(tmp_path))
     history = tmp_path / "history.jsonl"
-    history.write_text(format_stale_read("own"))
+    history.write_text(format_wrong_read("own"))
     checks = StreamingChecks(history, ["own", "register"])
     try:
-        wait_until(hanging.exists)
+        wait_until((tmp_path / "pid").exists)
         with history.open("a") as file:
-            file.write(format_stale_read("register"))
+            file.write(format_wrong_read("register"))
         wait_until(checks.has_found_violation)
     finally:
         unchecked = checks.close()
     assert unchecked == []
 
 
-def test_model_that_cannot_be_loaded_is_reported_as_dead(tmp_path, monkeypatch):
-    declare_register_with_model(monkeypatch, tmp_path, "no Python")
-    checks = StreamingChecks(tmp_path / "history.jsonl", ["own"])
-    wait_until(checks.workloads_with_dead_checker)
-    assert not checks.has_found_violation()
-    assert checks.close() == ["own"]
+def test_model_may_import_a_thread_pool_during_the_check(tmp_path, monkeypatch):
+    """Python refuses that import once the main thread has ended."""
+    body = "import time; time.sleep(0.02); import concurrent.futures.thread; return super().effect(op)"
+    declare_own_workload(monkeypatch, write_model(tmp_path, f"def effect(self, op): {body}"))
+    history = tmp_path / "history.jsonl"
+    history.write_text(format_wrong_read("own"))
+    checks = StreamingChecks(history, ["own"])
+    try:
+        wait_until(checks.has_found_violation)
+    finally:
+        checks.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a parent-death signal")
+def test_hanging_checker_dies_with_the_harness(tmp_path):
+    history, pid_file = tmp_path / "history.jsonl", tmp_path / "pid"
+    history.write_text(format_wrong_read("register"))
+    code = (
+        "import msgspec, sys, time\n"
+        "from splitbrain.harness.driver.streaming_check import WORKLOADS, StreamingChecks\n"
+        "WORKLOADS['register'] = msgspec.structs.replace(WORKLOADS['register'], model=sys.argv[2])\n"
+        "checks = StreamingChecks(sys.argv[1], ['register'])\n"
+        "time.sleep(600)"
+    )
+    with subprocess.Popen([sys.executable, "-c", code, history, write_hanging_model(tmp_path)]) as harness:
+        try:
+            wait_until(lambda: pid_file.exists() and pid_file.read_text())
+            checker = os.pidfd_open(int(pid_file.read_text()))
+        finally:
+            harness.kill()
+    try:
+        wait_until(lambda: select.select([checker], [], [], 0)[0])
+    finally:
+        os.close(checker)
 
 
 @pytest.mark.slow
