@@ -205,7 +205,7 @@ class CheckFixture:
         idle_workers = self._idle_workers[home]
         worker = max(idle_workers) if use_fresh_client else min(idle_workers)
         idle_workers.remove(worker)
-        op_id = f"t{worker}-{next(self._counter)}"
+        op_id = f"c{worker}-{next(self._counter)}"
         self._home_and_worker_by_op[op_id] = home, worker
         timeout_ns = round(seconds * SECOND)
         request = OperationRequest(

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Annotated
 
 import typer
+from msgspec.structs import replace
 from rich.markup import escape
 
 from splitbrain.harness.adapter_check.conformance import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
 from splitbrain.harness.adapter_check.server_probe import fit_adapter_to_server
-from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.run_options import NodesOption, SetOption, list_options_given_on_command_line
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
@@ -73,11 +74,7 @@ def check_adapter_conformance(
     is_node_count_guessed = not adapter.capabilities.roles
     try:
         adapter = fit_adapter_to_server(adapter, open_cluster, log_message, node_count)
-        # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters
-        # ignore this setting.
-        result = check_adapter_and_cache_result(
-            adapter.with_settings(workloads=["register"]), open_cluster, log_message, node_count
-        )
+        result = check_adapter_and_cache_result(_choose_workload(adapter), open_cluster, log_message, node_count)
     except ClusterError:
         if is_node_count_guessed:
             log_message(NODE_COUNT_HINT)
@@ -95,6 +92,14 @@ def check_adapter_conformance(
         else:
             print_plain(f"logs     {result.log_folder}")
     raise typer.Exit(EXIT_ADAPTER_WRONG if result.findings else 0)
+
+
+def _choose_workload(adapter: PreparedAdapter) -> PreparedAdapter:
+    """A Maelstrom program implements only one workload, so it is tried as a register. Others ignore the setting."""
+    adapter = adapter.with_settings(workloads=["register"])
+    if adapter.name.partition(":")[0] != "maelstrom":
+        return adapter
+    return replace(adapter, capabilities=replace(adapter.capabilities, methods=("cas", "read", "write")))
 
 
 def _print_adapter_check_details(result: AdapterCheckResult) -> None:

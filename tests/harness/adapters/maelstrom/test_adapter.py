@@ -465,3 +465,12 @@ def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(
     reanalysis = reanalyze_run(Path(result.run))
     assert reanalysis.list_differences() == []
     assert any("standard output" in gap for gap in reanalysis.gaps)
+
+
+@pytest.mark.slow
+def test_try_passes_with_a_program_for_registers(splitbrain):
+    process = splitbrain("try", f"maelstrom:{sys.executable} {PROGRAM} lin-kv", "--json")
+    assert process.returncode == 0, process.stdout + process.stderr
+    trial = json.loads(process.stdout)["trial"]
+    assert (trial["is_complete"], trial["findings"], trial["warnings"]) == (True, [], [])
+    assert "comparing and setting values" in trial["tried"]
