@@ -17,6 +17,7 @@ from typer.main import get_command
 from benchmarks.rediscovery import format_row
 from splitbrain.harness.__main__ import build_app, run_command_line
 from tests.support.document_runner import (
+    CAMPAIGN_BUDGET,
     PageRunner,
     Status,
     have_only_missed_pass_criteria,
@@ -118,6 +119,16 @@ def test_miss_excuses_only_what_depends_on_it(tmp_path: Path, monkeypatch: pytes
     runner.follow_page(page, lambda command: command.text != "left out")
     assert [result.status for result in runner.results] == list(statuses.values())
     assert len((runner.clone / "tries").read_text().splitlines()) == 2
+
+
+@pytest.mark.parametrize("budget", ["", 'time = "2m"\n', 'time = "2m"  # of the whole night\n'])
+def test_campaign_on_a_page_gets_a_short_budget(budget, tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.support.document_runner._copy_repository", Path.mkdir)
+    runner = PageRunner(tmp_path)
+    page = f'Save this as `night.toml`:\n\n```toml\nname = "night"\n{budget}\n[[matrix]]\ntime = 15\n```\n'
+    runner.follow_page(page, lambda _: True)
+    saved = msgspec.toml.decode((runner.clone / "night.toml").read_bytes())
+    assert saved == {"name": "night", "time": CAMPAIGN_BUDGET, "matrix": [{"time": 15}]}
 
 
 def test_rate_of_a_rediscovery_leaves_out_tries_without_the_store() -> None:

@@ -271,7 +271,7 @@ def _shorten_campaign_budget(text: str) -> str:
     """Replaces the time budget in a campaign file by `CAMPAIGN_BUDGET`. Returns other files unchanged."""
     if not re.search(r"(?m)^(\[\[matrix\]\]|matrix = )", text):
         return text
-    without_budget = re.sub(r'(?m)^time = ".*"\n', "", text)
+    without_budget = re.sub(r'(?m)^time = ".*\n', "", text)
     return re.sub(r"(?m)^(name = .*)$", rf'\1\ntime = "{CAMPAIGN_BUDGET}"', without_budget, count=1)
 
 
