@@ -110,7 +110,7 @@ def assert_no_better(before, after):
     )
 
 
-@pytest.mark.parametrize("seed", [*range(12), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(12, 144))])
+@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(4, 144))])
 def test_change_keeps_every_failure(tmp_path, seed):
     rng = random.Random(seed)
     defect, change = DEFECTS[seed % len(DEFECTS)], CHANGES[seed % len(CHANGES)]

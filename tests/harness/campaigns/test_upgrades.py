@@ -225,6 +225,7 @@ def test_mark_of_a_planted_bug_covers_only_its_upgrade_and_can_be_withdrawn(tmp_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options, replaced", [((), "build"), (("--tests-other-build",), "other_build")])
+@pytest.mark.thorough
 def test_replay_of_a_single_run_replaces_the_first_build_unless_told_otherwise(splitbrain, tmp_path, options, replaced):
     builds = "--build", "bug:no-dedup", "--other-build", "current", *options
     splitbrain("run", "--cluster", "sim", "--faults", "version", "--time", "10", "--seed", "1", *builds, cwd=tmp_path)

@@ -17,7 +17,7 @@ KILLS = [{"fault": "kill:leader", "at_seconds": 3, "duration_seconds": 2}]
 MAY_BE_ZERO = {"fail", "info", "faults_not_reached"}
 
 
-@pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=pytest.mark.docker)])
+@pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=[pytest.mark.docker, pytest.mark.thorough])])
 def test_each_figure_is_measured(tmp_path, splitbrain, cluster):
     (tmp_path / "faults.json").write_text(json.dumps(KILLS))
     options = f"--cluster={cluster}", "--nodes=3", "--rate=100", "--time=10", "--schedule=faults.json", "--json"

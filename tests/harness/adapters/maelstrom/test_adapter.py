@@ -468,6 +468,7 @@ def test_a_run_with_partitions_accepts_correct_programs_and_rejects_buggy_ones(
 
 
 @pytest.mark.slow
+@pytest.mark.thorough
 def test_try_passes_with_a_program_for_registers(splitbrain):
     process = splitbrain("try", f"maelstrom:{sys.executable} {PROGRAM} lin-kv", "--json")
     assert process.returncode == 0, process.stdout + process.stderr

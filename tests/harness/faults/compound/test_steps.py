@@ -95,6 +95,7 @@ def test_node_that_has_missed_one_update_must_catch_up_without_another(tmp_path)
     assert judge(log)[0] == {"replicas/lag": Outcome.VIOLATION}
 
 
+@pytest.mark.thorough
 def test_quiet_check_learns_that_all_nodes_serve_reads(tmp_path):
     log = play_from_start(tmp_path, ("write 1", "check", "kill n3", "check"))
     assert judge(log)[0] == {"liveness/outage/reads": Outcome.VIOLATION}
@@ -172,6 +173,7 @@ def test_slow_store_may_take_longer_than_the_timeout_for_many_updates(tmp_path):
     assert Outcome.VIOLATION not in judge(log)[0].values()
 
 
+@pytest.mark.thorough
 def test_random_steps_are_stored_for_a_replay(tmp_path):
     plan = replace(PLAN, seconds=10.0, faults=("compound:steps",), out=str(tmp_path))
     result = run_plan(plan, SilentProgress(), report=False)
