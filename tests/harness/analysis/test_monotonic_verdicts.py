@@ -23,6 +23,7 @@ from splitbrain.harness.util.units import SECOND
 from tests.harness.analysis.test_liveness import NODES, Store, either, error, fail_share, kill, record, refusal
 from tests.support.harness import corpus
 from tests.support.harness.scripted_run import NIL, PANIC
+from tests.support.sampling import tiered_params
 
 pytestmark = pytest.mark.slow
 
@@ -110,7 +111,7 @@ def assert_no_better(before, after):
     )
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(4, 144))])
+@pytest.mark.parametrize("seed", tiered_params(range(144), gate=range(12)))
 def test_change_keeps_every_failure(tmp_path, seed):
     rng = random.Random(seed)
     defect, change = DEFECTS[seed % len(DEFECTS)], CHANGES[seed % len(CHANGES)]
