@@ -11,11 +11,12 @@ from typing import Any, Protocol
 
 import msgspec
 
-GENERATOR_VERSION = 4
+GENERATOR_VERSION = 5
 """The version of the built-in generators. A scenario records it, so that its seed always gives the same requests.
 
 Version 2 added compare-and-sets on missing keys, version 3 the folder rounds of `ordered`, and version 4 further
-requests on keys with a timer, and reads on both sides of a compaction.
+requests on keys with a timer, and reads on both sides of a compaction. Version 5 protects the evidence of lost updates
+on real nodes (`evidence.py`).
 """
 ASKED_BY_ANYBODY = -1
 """The `process` of an operation that any client may invoke."""
@@ -59,6 +60,12 @@ class Op(msgspec.Struct, frozen=True):
     def list_keys(self) -> list[str]:
         if self.f == "txn":
             return [step[1] for step in self.value]
+        return [self.key]
+
+    def list_written_keys(self) -> list[str]:
+        """Takes an update."""
+        if self.f == "txn":
+            return list(dict.fromkeys(key for f, key, _ in self.value if f != "r"))
         return [self.key]
 
     def strip_step_values(self) -> Any:

@@ -7,6 +7,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+from splitbrain.workloads.evidence import EvidenceGuard
 from splitbrain.workloads.generator import GENERATOR_VERSION, Generator, Op
 from splitbrain.workloads.request_kinds import GeneratorSettings, select_request_kinds
 from splitbrain.workloads.workload import Workload
@@ -45,8 +46,9 @@ class WorkloadMix:
         self._settings = dict.fromkeys(self._generators, GeneratorSettings())
         self._disabled_requests = disabled_requests or {}
         self.flexible_workloads = flexible_workloads
+        self.guards: dict[str, EvidenceGuard] = {}  # by workload; the run loop sets them, and keeps them informed
         self.racing_workload: str | None = None
-        self._has_hot_key = False
+        self.has_hot_key = False
         self._turn_workload, self._turn_operations = "", 0
         self.vary()
 
@@ -55,7 +57,7 @@ class WorkloadMix:
     ) -> float:
         """Changes the flexible workloads until the next call. Returns the share of the workloads that do not rest."""
         self._variation = resting_workloads, omitted_requests, key_scale
-        if self._has_hot_key:
+        if self.has_hot_key:
             key_scale = 0.0  # Generators keep at least one key.
         for name, workload in self._workloads.items():
             disabled = workload.select_skipped_kinds(self._disabled_requests.get(name, ()))
@@ -70,18 +72,9 @@ class WorkloadMix:
 
     def set_hot_key(self, *, enabled: bool) -> None:
         """While enabled, the flexible workloads take turns, with one key each, so that concurrent requests conflict."""
-        if enabled != self._has_hot_key:
-            self._has_hot_key = enabled
+        if enabled != self.has_hot_key:
+            self.has_hot_key = enabled
             self.vary(*self._variation)
-
-    def retire_keys(self, last_updates: Sequence[Op]) -> None:
-        """Makes a few of these updates' keys cold, in the flexible workloads that would overwrite them.
-
-        A cold key is never updated again, so no write erases the damage at a node that has missed its last update.
-        """
-        for name, generator in self._generators.items():
-            if name in self.flexible_workloads and hasattr(generator, "retire_keys"):
-                generator.retire_keys([op for op in last_updates if op.workload == name])
 
     def _apply_settings(self, name: str, settings: GeneratorSettings) -> None:
         generator = self._generators[name]
@@ -100,7 +93,7 @@ class WorkloadMix:
 
     def _draw_workload(self) -> str:
         name = self._rng.choice(self._names)
-        if not self._has_hot_key or name not in self.flexible_workloads:
+        if not self.has_hot_key or name not in self.flexible_workloads:
             return name
         if self._turn_operations >= OPERATIONS_PER_TURN or self._turn_workload not in self._names:
             self._turn_workload, self._turn_operations = name, 0
@@ -117,21 +110,28 @@ class WorkloadMix:
             self.racing_workload = None
             return None
         self.racing_workload = name if getattr(self._generators[name], "is_in_race", False) else None
-        for key in op.list_keys():
-            self._first_ops[name].setdefault(key, op)
         if op.workload != name:
             # A user-defined workload may be a renamed copy of another workload. Its generator then still puts the
             # original name on each operation, so correct the name here.
-            return replace(op, workload=name)
+            op = replace(op, workload=name)
+        if (guard := self.guards.get(name)) and (substitute := guard.choose_substitute(op, now)):
+            self.observe_dropped(op)
+            return substitute
+        for key in op.list_keys():
+            self._first_ops[name].setdefault(key, op)
         return op
 
     def observe(self, op: Op) -> None:
-        self._generators[op.workload].observe(op)
+        if not self._is_substitute(op):
+            self._generators[op.workload].observe(op)
+
+    def _is_substitute(self, op: Op) -> bool:
+        return op.workload in self.guards and self.guards[op.workload].is_substitute(op)
 
     def observe_dropped(self, op: Op) -> None:
         """Tells the generator that created `op` that it was never sent, if the generator has `observe_dropped`."""
         generator = self._generators[op.workload]
-        if hasattr(generator, "observe_dropped"):
+        if hasattr(generator, "observe_dropped") and not self._is_substitute(op):
             generator.observe_dropped(op)
 
     def is_read(self, op: Op) -> bool:
@@ -142,6 +142,8 @@ class WorkloadMix:
         ops: list[Op] = []
         for name in sorted(self._generators):
             ops.extend(replace(op, workload=name) for op in self._final_ops_of(name))
+            if guard := self.guards.get(name):
+                ops += guard.list_final_ops()
         return ops
 
     def _final_ops_of(self, name: str) -> Iterable[Op]:

@@ -16,8 +16,6 @@ The variants are:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from msgspec.structs import replace
 
 from splitbrain.workloads.adapter_checks import ANY_SUCCESS, REFUSAL
@@ -82,13 +80,6 @@ class RegisterGenerator(KeyedGenerator):
         if is_write or not has_cas or key not in self._last_observed:
             return Op(self._workload, "write", key, value)
         return Op(self._workload, "cas", key, [self._last_observed[key], value])
-
-    def retire_keys(self, last_updates: Sequence[Op]) -> None:
-        """Replaces the first written and the first deleted of these keys that are still in use."""
-        keys = {op.f == "delete": op.key for op in reversed(last_updates) if op.key in self._remaining_uses}
-        for key in keys.values():
-            del self._remaining_uses[key]
-            self._remaining_uses[self._new_key()] = self._uses
 
     def observe(self, op: Op) -> None:
         if op.type != "ok":

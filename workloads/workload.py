@@ -201,6 +201,11 @@ class Workload(EarlierKeywords, frozen=True):
             Op(self.name, self.final, key, value) for key in keys for value in self.final_arguments(values_by_key[key])
         ]
 
+    def build_reads(self, updates: Iterable[Op]) -> list[Op]:
+        """Returns the reads that show the effect of these updates. A queue or a lock has none."""
+        ops = self.final_ops((update.key, update.value) for update in updates)
+        return [op for op in ops if self.is_read(op.f, op.value)]
+
 
 _DEFAULTS = {
     field.name: field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()

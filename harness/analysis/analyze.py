@@ -79,6 +79,7 @@ from splitbrain.harness.analysis.resource_growth import (
     check_resource_growth,
     should_check_resource_growth,
 )
+from splitbrain.harness.analysis.restart_reads import count_updates_read_after_restarts, evaluate_restart_criteria
 from splitbrain.harness.analysis.review.majority_outages import describe_brief_outage
 from splitbrain.harness.analysis.review.verdict import Detections, review_run
 from splitbrain.harness.analysis.slumps import SlumpDetector
@@ -151,14 +152,15 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     outages = [*check_majorities(log, served), *_check_liveness(log, slumps)]
     raft, disks, raft_logs = _check_raft(log)
     log.findings += _failed_heal_findings(log)
-    criteria, resources = evaluate_pass_criteria(log), None
+    reread_count = count_updates_read_after_restarts(log)
+    criteria, resources = [*evaluate_pass_criteria(log), *evaluate_restart_criteria(reread_count)], None
     if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
     anomalies, durability = _history_findings_by_time(log, verdicts), evaluate_durability_criteria(log)
 
     review = review_run(log, Detections(slumps.service, anomalies, check_logs(log), outages, criteria, durability))
-    findings = review.findings or [_pass_finding(log)]
+    findings = review.findings or [_pass_finding(log, reread_count)]
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
@@ -337,11 +339,13 @@ def _has_lost_unsynced_names(log: RunLog) -> bool:
     return any(lost.reverted_name_count for step in steps for lost in PowerCutEvidence.from_step(step).lost.values())
 
 
-def _pass_finding(log: RunLog) -> Finding:
+def _pass_finding(log: RunLog, reread_count: int | None) -> Finding:
     """Returns the finding for a run that passed. It names the checked guarantees and summarizes the faults."""
     workloads = log.plan.workloads
     guarantees = " and ".join(dict.fromkeys(describe_checked_guarantee(name, log.plan.promises) for name in workloads))
     evidence = _summarize_faults_of_passed_run(log)
+    if reread_count:
+        evidence += f", clients read {format_count(reread_count, 'update')} from before a restart"
     subject = workloads[0] if len(workloads) == 1 else ""
     return Finding(Outcome.PASS, Check.GUARANTEE_HELD, subject=subject, promise=guarantees, evidence=evidence)
 

@@ -7,7 +7,7 @@ from itertools import islice, zip_longest
 from random import Random
 from typing import NamedTuple
 
-from splitbrain.harness.config.user_workloads import workload_source_file
+from splitbrain.harness.config.workload_reads import can_read_at_any_time
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
 
@@ -46,15 +46,6 @@ class ChangedKeys:
             if len(changes) > MAX_REMEMBERED_KEYS:
                 del changes[next(iter(changes))]
 
-    def list_last_updates(self, since: int) -> list[Op]:
-        """Returns the last update of each key that has changed, the oldest of each workload first."""
-        return [
-            change.updates[-1]
-            for changes in self._changes.values()
-            for change in changes.values()
-            if change.number > since
-        ]
-
     def choose_reads(self, since: int, limit: int) -> list[Op]:
         """Returns reads of the keys that have changed, and of a few older ones. The workloads take turns."""
         reads_by_workload = []
@@ -72,14 +63,4 @@ class ChangedKeys:
 
 def build_reads(updates: Sequence[Op]) -> list[Op]:
     """Returns the reads that show the effect of some updates of one workload."""
-    workload = WORKLOADS[updates[0].workload]
-    ops = workload.final_ops((update.key, update.value) for update in updates)
-    return [op for op in ops if workload.is_read(op.f, op.value)]
-
-
-def can_read_at_any_time(name: str) -> bool:
-    """Returns whether the workload's final reads can be built, and sent in mid-run, without its generator."""
-    workload = WORKLOADS[name]
-    if workload_source_file(name) and hasattr(workload.generator(0), "final_ops"):
-        return False
-    return not workload.timer_seconds
+    return WORKLOADS[updates[0].workload].build_reads(updates)

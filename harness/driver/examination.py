@@ -11,11 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.doubtful_reads import repeat_doubtful_reads
 from splitbrain.harness.driver.final_reads import (
     CONVERGED_AFTER_NS,
+    PendingFinalRead,
     list_missing_reads,
     may_return_stale_state,
+    send_reads,
     send_to_every_node,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState, ReadId
@@ -26,6 +29,7 @@ from splitbrain.workloads.generator import Op
 from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.workload import FinalPhase
 
+EMPTY_RESULTS = 2  # It takes two clients that find a queue empty to show a loss, even with a single node.
 RECENT_READS = 6  # for each workload
 SILENT_NODE_TIMEOUT_NS = 3 * SECOND
 MAX_PAUSE_NS = SECOND
@@ -41,7 +45,7 @@ SHORT_WAIT_CAVEAT = (
 
 def examine_stopped_run(loop: LoopState) -> None:
     _read_all_keys(loop)
-    _empty_queues(loop)
+    empty_queues(loop)
 
 
 def _read_all_keys(loop: LoopState) -> None:
@@ -65,23 +69,20 @@ def _read_all_keys(loop: LoopState) -> None:
         repeat_doubtful_reads(loop, reads)
 
 
-def _empty_queues(loop: LoopState) -> None:
-    """Empties queues and stacks. Until then, an element that was lost only seems to have been overtaken."""
-    workloads = {name for name in loop.plan.workloads if WORKLOADS[name].model in PILE_MODELS}
-    removals = [op for op in loop.list_final_ops() if op.workload in workloads]
+def empty_queues(loop: LoopState) -> None:
+    """Empties queues and stacks. Until then, a lost element is not missed, or only seems to have been overtaken."""
+    removals = [op for op in loop.list_final_ops() if WORKLOADS[op.workload].model in PILE_MODELS]
     if not removals or loop.has_unhealed_faults():  # A removal that times out could have taken any element.
         return
-    loop.progress.print_message("examining the cluster: taking out the remaining elements")
+    loop.progress.print_message("taking the remaining elements out of the queues")
     deadline_ns = loop.new_recovery_deadline()
-    while removals and loop.can_wait_until(deadline_ns):
-        removal = removals[-1]
-        # It takes two clients that find nothing to show a loss, even with a single node.
-        send_to_every_node(loop, [removal, removal], deadline_ns)
-        completed = (worker.last_completed for worker in loop.workers)
-        results = [op.value for op in completed if op and op.type == "ok" and op.key == removal.key]
-        if results.count(None) >= min(2, len(loop.workers)):
-            removals.pop()
-        elif not results:
+    while removals := [op for op in removals if loop.empty_final_results[ReadId.from_op(op)] < EMPTY_RESULTS]:
+        if not loop.can_wait_until(deadline_ns):
+            break
+        start_ns = loop.elapsed_ns()
+        pending = [PendingFinalRead(op, ANY_NODE) for op in removals for _ in range(EMPTY_RESULTS)]
+        send_reads(loop, pending, deadline_ns)
+        if loop.last_served_ns < start_ns:
             wait_before_retry(loop, deadline_ns)
 
 

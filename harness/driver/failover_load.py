@@ -16,7 +16,8 @@ from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.driver.changed_keys import build_reads, can_read_at_any_time
+from splitbrain.harness.config.workload_reads import can_read_at_any_time
+from splitbrain.harness.driver.changed_keys import build_reads
 from splitbrain.harness.record.fault_history import has_live_leader
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.search.read_only_failovers import has_two_leaders, is_read_only_failover

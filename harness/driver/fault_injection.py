@@ -80,7 +80,7 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
         loop.log.faults.were_delayed = True
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
         _postpone_faults(loop, now_ns, EPISODE_RETRY_NS if loop.follow_ups else RETRY_INTERVAL_NS)
-    elif (loop.inspector or loop.follow_ups) and (due := scheduler.timed_faults_due_by(now_ns)):
+    elif (loop.plan.inspects_nodes or loop.follow_ups) and (due := scheduler.timed_faults_due_by(now_ns)):
         if not loop.unrecovered_faults:
             _finish_episode(loop, due, now_ns)
         elif any(is_inserted(loop.log.fault_by_id(fault_id)) for fault_id in loop.unrecovered_faults):
@@ -89,8 +89,9 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
 
 def _finish_episode(loop: LoopState, due: Sequence[Fault], now_ns: int) -> None:
     """Holds the `due` faults back until the nodes of the last episode have been read, and restarted if need be."""
-    inspector, demands = loop.inspector, loop.demands
-    if (demands and demands.is_looking) or (inspector and inspector.must_hold_faults(now_ns)):
+    inspector, demands = loop.inspector if loop.plan.inspects_nodes else None, loop.demands
+    # In a replay, the times of the faults already include the waits for inspections.
+    if (demands and demands.is_looking) or (inspector and loop.mix and inspector.is_reading(now_ns)):
         _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
     elif loop.follow_ups and (kill := loop.follow_ups.take_due_kill(now_ns)):
         _start_unplanned_fault(loop, kill, due, now_ns)
@@ -212,6 +213,8 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     loop.fault_scheduler.record_fault_progress(step)
     if loop.inspector:
         loop.inspector.record_fault_progress(step)
+    if loop.evidence:
+        loop.evidence.record_fault_progress(step, loop.elapsed_ns())
     if loop.demands:
         loop.demands.record_fault_progress(step)
     if loop.mix:

@@ -1,9 +1,9 @@
 """Inspects nodes: reads the keys that have changed at a node that has recovered, or has become the leader.
 
 Damage to one node's state is soon erased, by the next write, restart or snapshot. So an inspection starts as soon as
-the node serves any read itself, and writes and faults wait for it. A node that redirects reads keeps its unread keys
-until it leads (`promotion.py`). The node's own clients send the reads, so these are as valid under session guarantees
-as all others, and the history does not tell them apart.
+the node serves any read itself. Meanwhile updates leave its keys alone (`evidence.py`), and chaos holds back its
+faults. A node that redirects reads keeps its unread keys until it leads (`promotion.py`). The node's own clients send
+the reads, so these are as valid under session guarantees as all others, and the history does not tell them apart.
 
 A replaced leader gets *probes* instead: reads of its successor's first updates, each right after the acknowledgement.
 It may serve stale reads only for a moment, in which the usual load would rarely ask for one of those few keys.
@@ -21,16 +21,13 @@ from splitbrain.harness.driver.changed_keys import ChangedKeys, build_reads
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND
-from splitbrain.harness.faults.fault_type import FaultType
-from splitbrain.harness.faults.process.hold import HOLD
-from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.faults.severity import MILD_EFFECTS, is_mild
 from splitbrain.harness.faults.targets import affected_nodes
 from splitbrain.harness.record.run_log import RunLog
-from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.load import Invocation, Load
-from splitbrain.workloads.mix import WorkloadMix
 
 # An inspection has no more reads than the load has operations in this time.
 MAX_LOAD_SECONDS = 0.5
@@ -39,13 +36,9 @@ MAX_READS = 128
 MAX_OPEN_READS = 4  # at each node
 MAX_TRIES = 3
 PROBES_PER_FAILOVER = 6
-MAX_UPDATE_DELAY_NS = 50 * MILLISECOND
-MAX_FAULT_DELAY_NS = SECOND  # from the recovery, times `time_scale`
-MIN_MISSED_UPDATES_FOR_COLD_KEYS = 20
+MAX_WAIT_NS = SECOND  # from the recovery, times `time_scale`
 # If only leaders serve, at most half of all reads are served by the client's own node.
 MIN_LOCAL_READ_SHARE = 0.6
-ACCUMULATING_UPDATES = frozenset({"append", "add"})  # These erase nothing.
-MILD_EFFECTS = frozenset({Effect.BAD_LINKS, Effect.BAD_REQUESTS, Effect.SLOWDOWN, Effect.CLOCK, Effect.HOLD})
 
 
 class _Read(NamedTuple):
@@ -77,9 +70,9 @@ class InspectedNode:
 
 
 class Inspector:
-    """Adds the reads of inspections to a load. `mix` has its generators, and is None in a replay."""
+    """Adds the reads of inspections to a load."""
 
-    def __init__(self, log: RunLog, load: Load, mix: WorkloadMix | None) -> None:
+    def __init__(self, log: RunLog, load: Load) -> None:
         plan, names = log.plan, log.plan.topology.client_nodes
         self.nodes = {
             name: InspectedNode(name, range(index, plan.concurrency, len(names)))
@@ -87,14 +80,11 @@ class Inspector:
         }
         self._log = log
         self._load = load
-        self._mix = mix
         self._keys = ChangedKeys(plan.workloads, plan.seed)
         self._max_reads = max(MIN_READS, round(MAX_LOAD_SECONDS * plan.rate)) if plan.rate else MAX_READS
         # The update count at the start of each fault and its steps, by fault id and step number.
         self._absent_since: dict[tuple[str, int | None], int] = {}
         self._probing_workers: set[int] = set()
-        self._delayed: Invocation | None = None
-        self._delayed_until_ns = 0
         self._served_reads = self._local_reads = 0
 
     @property
@@ -112,7 +102,7 @@ class Inspector:
                 self._absent_since.pop((fault_id, None), None)
         elif progress.phase == FaultPhase.STEP and "undoes" in evidence:
             self._record_recovery(progress, evidence["undoes"], evidence["nodes"])
-        elif progress.phase == FaultPhase.REQUESTED and fault_type is not COMPOUND and not _is_mild(fault_type):
+        elif progress.phase == FaultPhase.REQUESTED and fault_type is not COMPOUND and not is_mild(fault_type):
             self._absent_since[fault_id, None] = self._keys.update_count
         elif progress.phase == FaultPhase.HEALED:
             self._record_recovery(progress, None, affected_nodes(progress.resolved))
@@ -121,8 +111,6 @@ class Inspector:
         if (since := self._absent_since.get((progress.fault, step))) is None:
             return
         missed_updates = self._keys.update_count - since
-        if self._mix and missed_updates >= MIN_MISSED_UPDATES_FOR_COLD_KEYS:
-            self._mix.retire_keys(self._keys.list_last_updates(since))
         for name in names:
             self.request_inspection(name, progress.at)
             if node := self.nodes.get(name):
@@ -143,10 +131,9 @@ class Inspector:
         node.unsent = [*map(_Read, reads), *(read for read in node.unsent if read.op not in reads)][:MAX_READS]
         node.requested_ns, node.requested_at_update = now_ns, self._keys.update_count
 
-    def must_hold_faults(self, now_ns: int) -> bool:
-        if self._mix is None:
-            return False  # The times of the faults already include the delays.
-        earliest_ns = now_ns - MAX_FAULT_DELAY_NS * self._log.plan.time_scale
+    def is_reading(self, now_ns: int) -> bool:
+        """Returns whether an inspection has reads left, and is worth waiting for."""
+        earliest_ns = now_ns - MAX_WAIT_NS * self._log.plan.time_scale
         return any(
             node.list_unread() and (node.is_serving or self.do_followers_serve) and node.requested_ns > earliest_ns
             for node in self.nodes.values()
@@ -154,18 +141,7 @@ class Inspector:
 
     def next_invocation(self, now_ns: int, free: Sequence[int]) -> Invocation | None:
         serving = [node for node in self.nodes.values() if node.is_serving]
-        readers = [worker for worker in free if worker != self._delayed.worker] if self._delayed else free
-        if read := self._next_probe(readers) or self._next_read(serving, readers):
-            return read
-        if self._delayed and self._delayed.worker not in free:  # A read-only failover has taken the worker.
-            return self._load.next_invocation(now_ns, free)
-        if self._delayed is None:
-            self._delayed = self._load.next_invocation(now_ns, free)
-            self._delayed_until_ns = now_ns + MAX_UPDATE_DELAY_NS
-        if self._delayed and now_ns < self._delayed_until_ns and _would_erase_evidence(self._delayed.op, serving):
-            return None
-        invocation, self._delayed = self._delayed, None
-        return invocation
+        return self._next_probe(free) or self._next_read(serving, free) or self._load.next_invocation(now_ns, free)
 
     def _next_probe(self, free: Sequence[int]) -> Invocation | None:
         for node in self.nodes.values():
@@ -182,17 +158,14 @@ class Inspector:
         return None
 
     def _next_read(self, nodes: Sequence[InspectedNode], free: Sequence[int]) -> Invocation | None:
-        plan, awaited_key = self._log.plan, self._delayed.op.key if self._delayed else None
+        plan = self._log.plan
         for node in nodes:
             if node.unsent and len(node.open_reads) < MAX_OPEN_READS and (worker := node.find_worker(free)) is not None:
-                index = next((index for index, read in enumerate(node.unsent) if read.op.key == awaited_key), 0)
-                read = node.open_reads[worker] = node.unsent.pop(index)
+                read = node.open_reads[worker] = node.unsent.pop(0)
                 return Invocation(read.op, worker, plan.operation_timeout_ms, plan.attempt_timeout_ms)
         return None
 
     def next_due_ns(self, free: Sequence[int]) -> int:
-        if self._delayed and self._delayed.worker in free:
-            return self._delayed_until_ns
         return self._load.next_due_ns(free)
 
     def observe(self, invoked: Op, completed: Op, completion: Completion) -> None:
@@ -226,18 +199,6 @@ class Inspector:
         elif not node.list_unread():
             self._log.operations.inspections += node.has_shown_data
             node.missed_updates, node.has_crashed_at_point, node.has_shown_data = 0, False, False
-
-
-def _is_mild(fault_type: FaultType) -> bool:
-    if fault_type.select_edges:
-        return not fault_type.stops_messages
-    return fault_type.hits_requests or fault_type.slows_nodes or fault_type.skews_clocks or fault_type is HOLD
-
-
-def _would_erase_evidence(op: Op, nodes: Sequence[InspectedNode]) -> bool:
-    if op.f in ACCUMULATING_UPDATES or WORKLOADS[op.workload].is_read(op.f, op.value):
-        return False
-    return any(read.key == op.key for node in nodes for read in node.list_unread())
 
 
 def _find_responder(completion: Completion) -> str:

@@ -25,6 +25,7 @@ are:
 | `demands.py` | waiting until the store serves (`demanded_load.py`) and catches up (`catch_up.py`) |
 | `sick_leaders.py` | making up for an outage under a sick leader |
 | `failover_load.py` | sending only reads during some failovers |
+| `evidence.py` | keeping updates away from what a fault may have destroyed |
 | `inspection.py` | reading the changed keys (`changed_keys.py`) at nodes that have recovered |
 | `promotion.py` | letting such a node lead, if only leaders serve reads |
 | `follow_ups.py` | restarting a node after a rare effect |
@@ -47,7 +48,8 @@ from splitbrain.harness.diagnosis.lowered import SkippedCheck
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker, PersistentAdapterError
 from splitbrain.harness.driver.demanded_load import DemandedLoad
 from splitbrain.harness.driver.demands import Demands
-from splitbrain.harness.driver.examination import examine_disagreements, examine_stopped_run
+from splitbrain.harness.driver.evidence import FIRST_GUARDED_VERSION, EvidenceKeeper
+from splitbrain.harness.driver.examination import empty_queues, examine_disagreements, examine_stopped_run
 from splitbrain.harness.driver.failover_load import FailoverLoad
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.final_load import run_final_load
@@ -132,6 +134,9 @@ def create_run_loop_state(
     slumps, demands = SlumpDetector(log), None
     if not log.capabilities.is_deterministic and (plan.varies_settings or any(map(makes_demands, log.schedule))):
         demands = Demands(log, DemandedLoad(load, mix, plan), slumps)
+    inspector, evidence = Inspector(log, demands.load if demands else load), None
+    if mix and generator_version >= FIRST_GUARDED_VERSION and not log.capabilities.is_deterministic:
+        evidence, log.operations.keeps_evidence = EvidenceKeeper(log, mix, inspector), True
     return LoopState(
         plan=plan,
         cluster=cluster,
@@ -150,7 +155,8 @@ def create_run_loop_state(
         fault_timing=FaultTiming(log, latest_end_ns, is_replay=is_replay, cluster_timing=cluster.timing),
         slumps=slumps,
         demands=demands,
-        inspector=Inspector(log, demands.load if demands else load, mix) if plan.inspects_nodes else None,
+        inspector=inspector if evidence or plan.inspects_nodes else None,
+        evidence=evidence,
         mix=mix,
     )
 
@@ -263,6 +269,8 @@ def run_all_test_phases(loop: LoopState) -> None:
             run_final_reads(loop, loop.list_final_ops(), overdue_nodes)
             final_results = loop.convergence_results or {}
             examine_disagreements(loop)
+            if not loop.log.capabilities.is_deterministic:
+                empty_queues(loop)
             run_phases_after_final_reads(loop)
             compare_replicas(loop)
             await_members(loop)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -14,6 +15,7 @@ from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.demands import Demands
+from splitbrain.harness.driver.evidence import EvidenceKeeper
 from splitbrain.harness.driver.fault_timing import FaultTiming
 from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.frozen_reads import FrozenReadDetector
@@ -27,6 +29,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import ClockStep
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.evidence import EvidenceGuard
 from splitbrain.workloads.generator import Binder, Op, is_read
 from splitbrain.workloads.load import Load
 from splitbrain.workloads.mix import WorkloadMix
@@ -78,6 +81,7 @@ class LoopState:
     fault_timing: FaultTiming
     slumps: SlumpDetector
     inspector: Inspector | None = None
+    evidence: EvidenceKeeper | None = None  # None in simulated time, and if the operations are recorded ones
     demands: Demands | None = None  # None in simulated time, and if nothing can make one
     mix: WorkloadMix | None = None  # the workloads without timers; None if the operations are recorded ones
 
@@ -125,6 +129,7 @@ class LoopState:
     unhealed_nodes: frozenset[str] = frozenset()
     # After all faults have ended, the loop reads every key from every node. These (read, node) pairs need no retry.
     served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
+    empty_final_results: Counter[ReadId] = field(default_factory=Counter)  # such as of a dequeue that found nothing
     failed_read_rounds_ns: list[int] = field(default_factory=list)  # since the last round in which all reads succeeded
     has_committed_probe: bool = False  # This becomes True once a test write succeeds after all faults have ended.
 
@@ -141,6 +146,9 @@ class LoopState:
     def elapsed_ns(self) -> int:
         """Returns the time since the start of the run."""
         return self.cluster.now() - self.start_ns
+
+    def find_guard(self, workload: str) -> EvidenceGuard | None:
+        return self.mix.guards.get(workload) if self.mix else None
 
     def list_final_ops(self) -> list[Op]:
         """Splits read-only transactions that are longer than any that a real store has been seen to handle."""

@@ -29,6 +29,8 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
     """Updates the run log with an event, and appends the event to the timeline in cluster.jsonl."""
     at_ns = event.at - loop.start_ns
     line = {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields}
+    if loop.evidence:
+        loop.evidence.record_node_event(event, loop.elapsed_ns())
     match event.kind:
         case EventKind.SERVES_AGAIN if loop.inspector:
             loop.inspector.request_inspection(event.node, at_ns)

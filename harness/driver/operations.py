@@ -56,6 +56,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     # effect before its recorded start, and the checker could report a violation in a correct store.
     invoked_ns = loop.invoked_ns[worker.number] = loop.elapsed_ns()
     _append_history_event(loop, worker, op, invoked_ns, details)
+    if guard := loop.find_guard(op.workload):
+        guard.record_invocation(invocation.op, op.process, invoked_ns)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
     loop.fault_scheduler.record_event(
@@ -130,6 +132,8 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         loop.inspector.observe(invoked, completed, completion)
     else:
         loop.load.observe(completed)
+    if guard := loop.find_guard(invoked.workload):
+        guard.record_completion(invoked, completed.type, loop.invoked_ns[worker.number])
     if binder := loop.binders.get(invoked.workload):
         binder.observe(invoked, completed)
     loop.final_phases[workload.final_phase].observe(workload, completed)
@@ -227,6 +231,8 @@ def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completi
         loop.has_committed_probe = True
     elif completed.f == workload.final:
         read_id = ReadId.from_op(invoked)
+        if completed.value is None:
+            loop.empty_final_results[read_id] += 1
         loop.served_final_reads.update((read_id, node) for node in _list_asked_nodes(loop, completion))
         responder = get_actual_responding_node(completion.attempts)
         if responder is None:

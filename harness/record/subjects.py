@@ -129,6 +129,7 @@ class Operations(msgspec.Struct):
     failed: list[FailedOperation] = []
     adapter_failure: tuple[str, str, str] | None = None  # the workload, f and exception that ended the run
     has_answers: bool = False  # whether the history marks them (`answers.py`), which that of release 1.2 does not
+    keeps_evidence: bool = False  # whether the load did; see `harness/driver/evidence.py`
     inspections: int = 0  # completed ones; see `harness/driver/inspection.py`
     # The history may name the wrong node for an operation, because a client library can reroute requests. This dict
     # maps the id of each such operation to the node that really responded, or to "" if that node is unknown. It is

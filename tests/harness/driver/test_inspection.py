@@ -1,9 +1,9 @@
-"""Tests inspections, cold keys and promotions, on a fake cluster with a damaged node and in the simulator."""
+"""Tests inspections and promotions, on a fake cluster with a damaged node and in the simulator."""
 
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.cluster import Completion, Fault, FaultProgress, OperationAttempt
+from splitbrain.harness.cluster import Fault, FaultProgress, OperationAttempt
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.changed_keys import ChangedKeys
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
@@ -18,7 +18,6 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.generator import Op
-from splitbrain.workloads.scripted_load import PlannedOp
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 from tests.support.harness.plans import plan_varied_load
 
@@ -102,17 +101,6 @@ def test_the_changed_keys_are_read_before_the_next_fault_and_before_they_change_
 
 
 @pytest.mark.thorough
-def test_a_written_and_a_deleted_key_stay_cold():
-    scenario = make_scenario()
-    cold_kinds = []
-    for inspects_nodes in (False, True):
-        log, _ = run(replace(scenario, plan=replace(scenario.plan, inspects_nodes=inspects_nodes)))
-        updated = {event["key"] for event in list_successes(log, PAUSE.until, PLAN.end_ns) if event["f"] != "read"}
-        cold_kinds.append([f == "delete" for key, f in find_missed_updates(log).items() if key not in updated])
-    assert all(cold_kinds[1].count(is_deleted) > cold_kinds[0].count(is_deleted) for is_deleted in (False, True))
-
-
-@pytest.mark.thorough
 def test_a_node_that_redirects_is_promoted_and_read_also_in_a_replay_without_reads():
     scenario = make_scenario()
     log, _ = run(scenario, followers_serve=False)
@@ -189,20 +177,3 @@ def test_a_short_absence_needs_a_promotion_only_after_a_crash_point(monkeypatch,
     scenario = make_scenario()
     _, starts_ns = run(replace(scenario, plan=replace(scenario.plan, rate=30)), followers_serve=False)
     assert ("promotion" in starts_ns) is is_promoted
-
-
-def test_a_delayed_update_waits_for_a_worker_that_was_taken_meanwhile():
-    writes = [PlannedOp(0, worker, "kv", "write", "k", worker) for worker in (1, 2)]
-    log = create_empty_run_log(PLAN, ())
-    inspector = create_run_loop_state(
-        PLAN, FakeCluster(NODES), MemoryRecording(), log, SilentProgress(), writes
-    ).inspector
-    for op in (Op("kv", "write", "k", 0), Op("kv", "read", "k", None)):
-        inspector.observe(
-            op, replace(op, type="ok"), Completion(op="", worker=0, attempts=(OperationAttempt("n1", 200),))
-        )
-    inspector.request_inspection("n1", 0)
-    assert inspector.next_invocation(0, [1, 2]) is None
-    assert inspector.next_due_ns([2]) > SECOND
-    assert inspector.next_invocation(SECOND, [2]).op.value == 2
-    assert inspector.next_invocation(SECOND, [1]).op.value == 1

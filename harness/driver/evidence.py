@@ -1,0 +1,83 @@
+"""Tells the guards of the load (`workloads/evidence.py`) when data is at risk, and when it has been disturbed.
+
+Data is at risk shortly before a fault starts or ends, until it has taken effect or the nodes are back, and while they
+are inspected. It is at risk throughout a fault whose moments are unknown, such as a crash point. Mild faults risk
+nothing, and holds get the races that they are looking for.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress, NodeEvent, Trigger
+from splitbrain.harness.config.workload_reads import find_overwrites
+from splitbrain.harness.driver.inspection import Inspector
+from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, is_final_restart
+from splitbrain.harness.faults.severity import MILD_EFFECTS, can_strike_at_any_time, is_mild
+from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.workloads.evidence import EvidenceGuard
+from splitbrain.workloads.mix import WorkloadMix
+
+FIRST_GUARDED_VERSION = 5  # of the generators
+# The risk begins so early that the updates in flight are over when the fault starts, and that some have followed them.
+MIN_LEAD_NS = 300 * MILLISECOND
+LEAD_OPERATIONS = 20
+MAX_READ_WAIT_NS = 2 * SECOND  # times `time_scale`
+ASSESSMENT_INTERVAL_NS = 20 * MILLISECOND
+DISTURBING_EVENTS = frozenset({*EXIT_EVENTS, EventKind.SERVES_AGAIN, EventKind.LEADER_ELECTED})
+DISTURBING_PHASES = frozenset({FaultPhase.REQUESTED, FaultPhase.INSTALLED, FaultPhase.HEALED})
+
+
+class EvidenceKeeper:
+    def __init__(self, log: RunLog, mix: WorkloadMix, inspector: Inspector) -> None:
+        plan = log.plan
+        self._log, self._mix, self._inspector = log, mix, inspector
+        self._lead_ns = max(MIN_LEAD_NS, round(LEAD_OPERATIONS / plan.rate * SECOND) if plan.rate else 0)
+        triggered = (fault for fault in log.schedule if isinstance(fault.at, Trigger) and not is_final_restart(fault))
+        self._imminent_faults = {fault.id for fault in triggered if _is_destructive(fault)}
+        self._next_assessment_ns = 0
+        for name in plan.workloads:
+            if overwrites := find_overwrites(name):
+                rng = Random(f"{plan.seed}/evidence/{name}")  # noqa: S311 - not used for security
+                mix.guards[name] = EvidenceGuard(overwrites, rng, round(MAX_READ_WAIT_NS * plan.time_scale))
+
+    def assess_risk(self, scheduler: FaultScheduler, now_ns: int) -> None:
+        if now_ns < self._next_assessment_ns:
+            return
+        self._next_assessment_ns = now_ns + ASSESSMENT_INTERVAL_NS
+        soon_ns = now_ns + self._lead_ns
+        ending = (fault for fault in scheduler.active_faults.values() if scheduler.is_overdue(fault, soon_ns))
+        is_fault_due = any(map(_is_destructive, (*scheduler.timed_faults_due_by(soon_ns), *ending)))
+        is_at_risk = is_fault_due or bool(self._imminent_faults) or self._inspector.is_reading(now_ns)
+        for guard in self._mix.guards.values():
+            guard.is_at_risk = is_at_risk and not self._mix.has_hot_key
+
+    def record_fault_progress(self, progress: FaultProgress, now_ns: int) -> None:
+        fault, phase = self._log.fault_by_id(progress.fault), progress.phase
+        is_destructive = _is_destructive(fault)
+        if phase == FaultPhase.STEP:
+            is_undo = "undoes" in progress.evidence
+            if is_destructive if is_undo else progress.evidence.get("effect", "") not in {*MILD_EFFECTS, ""}:
+                self._record_disturbance(now_ns)
+        elif phase in DISTURBING_PHASES and is_destructive:
+            self._imminent_faults.add(fault.id)
+            self._record_disturbance(now_ns)
+        elif phase in FINAL_PHASES or (phase == FaultPhase.TOOK_EFFECT and not can_strike_at_any_time(fault)):
+            self._imminent_faults.discard(fault.id)
+
+    def record_node_event(self, event: NodeEvent, now_ns: int) -> None:
+        if event.kind in DISTURBING_EVENTS:
+            self._record_disturbance(now_ns)
+
+    def _record_disturbance(self, now_ns: int) -> None:
+        self._next_assessment_ns = 0
+        for guard in self._mix.guards.values():
+            guard.record_disturbance(now_ns)
+
+
+def _is_destructive(fault: Fault) -> bool:
+    return not is_mild(FAULT_TYPES[fault.family])

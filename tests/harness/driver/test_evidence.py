@@ -1,0 +1,252 @@
+"""Tests that the load leaves the evidence of a loss, on a fake node in virtual time and on real nodes."""
+
+import json
+from collections import Counter
+from copy import deepcopy
+
+import pytest
+from msgspec.structs import replace
+
+from benchmarks.confessing_server import apply_step
+from benchmarks.detection import ADAPTER, has_confessed
+from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.restart_reads import CRITERION, count_updates_read_after_restarts
+from splitbrain.harness.cluster import Completion, Fault, FaultProgress, OperationAttempt, Trigger
+from splitbrain.harness.config import user_workloads
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
+from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.faults.recording.recorder import StepRecorder
+from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.record.run_log import create_empty_run_log
+from splitbrain.harness.util.progress import SilentProgress
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER
+from splitbrain.workloads.generator import GENERATOR_VERSION
+from tests.support.harness.fake_cluster import FakeCluster
+
+SERVICE_NS = 4 * MILLISECOND  # The node is slower than the load, so all clients have a request in flight.
+PLAN = Plan(nodes=1, seconds=5, rate=300, concurrency=20, workloads=("read-write",), faults=("kill",), has_leader=False)
+KILL = Fault("kill-1", "kill", "kill", ("n1",), {"order": ("n1",)}, 2 * SECOND, 2500 * MILLISECOND)
+SEEDS = range(3)
+
+
+def lose_last(updates):
+    return updates[:-1]
+
+
+def lose_last_delete(updates):
+    newest = {key: index for index, steps in enumerate(updates) for _, key, _ in steps}
+    lost = max(index for index in newest.values() if updates[index][0][2] is None)
+    return updates[:lost] + updates[lost + 1 :]
+
+
+def lose_first_key(updates):
+    return [steps for steps in updates if steps[0][1] != updates[0][0][1]]
+
+
+def replay(updates):
+    state = {}
+    for step in (step for steps in updates for step in steps):
+        apply_step(state, step)
+    return state
+
+
+class ForgetfulNode(FakeCluster):
+    """Serves one request at a time. Those that are waiting at a kill are served first after the restart."""
+
+    def __init__(self, lose):
+        super().__init__(("n1",))
+        self.lose, self.updates, self.waiting, self.data = lose, [], [], {}
+        self.is_down, self.ready_ns, self.has_struck = False, SERVICE_NS, False
+
+    def submit(self, request):
+        self.waiting.append(request)
+
+    def poll(self, until):
+        if self.waiting and not self.is_down:
+            if self.now() >= self.ready_ns:
+                self.ready_ns, request = self.now() + SERVICE_NS, self.waiting.pop(0)
+                self._schedule_report(0, Completion(request.worker, request.op, (self.serve(request),)))
+            until = min(until, self.ready_ns)
+        return super().poll(until)
+
+    def serve(self, request):
+        functions = {"read": "r", "write": "w", "delete": "w", "enqueue": "append", "dequeue": "take", "cas": "cas"}
+        steps = request.value if request.f == "transact" else [[functions[request.f], request.key, request.value]]
+        before = [deepcopy(self.data.get(key)) for _, key, _ in steps]
+        results = [apply_step(self.data, step) for step in steps]
+        if before != [self.data.get(key) for _, key, _ in steps]:
+            self.updates.append(steps)
+        if request.f == "cas" and not results[0]:
+            return OperationAttempt("n1", 409, "cas-mismatch", definite=True, body={"actual": before[0]})
+        done = [[f, key, result if f == "r" else value] for (f, key, value), result in zip(steps, results, strict=True)]
+        return OperationAttempt("n1", 200, body={"value": done if request.f == "transact" else results[0]})
+
+    def report(self, fault_id, *phases):
+        for phase in phases:
+            self._schedule_report(0, FaultProgress(fault_id, phase, self.now(), {"nodes": ["n1"]}))
+
+    def inject(self, fault):
+        self.report(fault.id, FaultPhase.REQUESTED)
+        if fault.family == "kill":
+            self.is_down, self.updates = True, self.lose(self.updates)
+            self.has_struck, self.data = replay(self.updates) != self.data, replay(self.updates)
+            self.steps = StepRecorder(
+                self.now,
+                lambda record: self._schedule_report(
+                    0, FaultProgress(fault.id, FaultPhase.STEP, self.now(), {}, record)
+                ),
+            )
+            self.steps.begin(Effect.KILL, ["n1"])
+        self.report(fault.id, FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT)
+
+    def heal(self, fault):
+        if self.is_down:
+            self.steps.end_downtime(["n1"])
+        self.is_down = False
+        self.report(fault, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED)
+
+
+def run(lose=list, fault=KILL, version=GENERATOR_VERSION, **changes):
+    plan = replace(PLAN, scheduled_faults=(fault,), **changes)
+    log, recording, node = create_empty_run_log(plan, (fault,)), MemoryRecording(), ForgetfulNode(lose)
+    run_all_test_phases(create_run_loop_state(plan, node, recording, log, SilentProgress(), None, version))
+    log.history = recording.events
+    return log, node
+
+
+def is_reported(lose, **changes):
+    log, node = run(lose, **changes)
+    assert node.has_struck
+    return analyze_run(log).outcome == Outcome.VIOLATION
+
+
+def list_invocations(log, f, start_ns=0, end_ns=PLAN.end_ns):
+    return [
+        each for each in log.history if (each["type"], each["f"]) == ("invoke", f) and start_ns <= each["t"] < end_ns
+    ]
+
+
+def is_spare(event):
+    return int(event["key"][1:]) >= FIRST_SPARE_NUMBER
+
+
+@pytest.mark.parametrize("rate", [10, 300])
+@pytest.mark.parametrize(
+    "workload, lose",
+    [
+        *((name, lose_last) for name in ("read-write", "register", "hot-key", "txn-rw-register", "multi", "queue")),
+        ("read-write", lose_first_key),
+    ],
+)
+def test_loss_is_reported(workload, lose, rate):
+    assert all(is_reported(lose, workloads=(workload,), rate=rate, seed=seed) for seed in SEEDS)
+
+
+def test_delete_that_comes_back_is_reported():
+    assert all(is_reported(lose_last_delete, workloads=("kv",), seed=seed) for seed in SEEDS)
+
+
+def test_loss_at_a_triggered_kill_is_reported():
+    fault = replace(KILL, at=Trigger("op-ok", nth=400), until=Trigger("installed", after=500 * MILLISECOND))
+    assert all(is_reported(lose_last, fault=fault, seed=seed) for seed in SEEDS)
+
+
+def test_scenario_of_an_earlier_release_keeps_its_requests_and_misses_the_loss():
+    log, _ = run(lose_last, version=4)
+    assert not any(map(is_spare, list_invocations(log, "write")))
+    assert analyze_run(log).outcome == Outcome.PASS
+
+
+@pytest.mark.parametrize("workload", ["kv", "txn-rw-register", "multi", "queue"])
+def test_correct_node_passes_and_the_pass_counts_the_updates_that_were_read(workload):
+    log, _ = run(workloads=(workload,))
+    (finding,) = analyze_run(log).findings
+    assert finding.outcome == Outcome.PASS
+    assert f"clients read {count_updates_read_after_restarts(log)} updates from before a restart" in finding.evidence
+
+
+def test_only_updates_that_were_read_before_the_next_one_count():
+    log, node = run()
+    later = {each["op"] for each in list_invocations(log, "read", KILL.until, NEVER_NS)}
+    reads = [each for each in log.history if each["type"] == "ok" and each["op"] in later]
+    writes = [each for each in log.history if (each["type"], each["f"]) == ("ok", "write") and each["t"] <= KILL.at]
+    seen = {each["value"] for each in reads} & {each["value"] for each in writes}
+    assert count_updates_read_after_restarts(log) == len(seen) < len(node.updates)
+
+
+@pytest.mark.parametrize("family, is_met", [("kill", False), ("pause", None)])
+def test_restart_before_any_update_is_not_enough(family, is_met):
+    log, _ = run(fault=replace(KILL, family=family, kind=family, at=1), faults=(family,))
+    analysis = analyze_run(log)
+    assert next((each.met for each in analysis.criteria if each.name == CRITERION), None) is is_met
+    assert analysis.outcome == (Outcome.PASS if is_met is None else Outcome.INCONCLUSIVE)
+
+
+def test_writes_race_away_from_the_fault_and_overwrite_old_keys_after_it():
+    log, _ = run()
+    before, at_risk, after = (
+        list_invocations(log, "write", start_ns, end_ns)
+        for start_ns, end_ns in (
+            (0, 1500 * MILLISECOND),
+            (1750 * MILLISECOND, KILL.at),
+            (3500 * MILLISECOND, 4500 * MILLISECOND),
+        )
+    )
+    assert 1 <= sum(map(is_spare, before)) <= 2
+    assert sum(map(is_spare, after)) <= 2
+    assert max(Counter(each["key"] for each in at_risk if not is_spare(each)).values(), default=0) <= 1
+    assert {each["key"] for each in list_invocations(log, "write", end_ns=KILL.at)} & {each["key"] for each in after}
+
+
+def test_compare_and_sets_go_on_racing_while_data_is_at_risk():
+    log, _ = run(workloads=("register",))
+    racing = list_invocations(log, "cas", 1750 * MILLISECOND, KILL.at)
+    assert max(Counter((each["key"], each["value"][0]) for each in racing).values()) > 1
+
+
+def test_mild_fault_moves_only_the_cold_keys():
+    log, _ = run(fault=replace(KILL, family="clock", kind="jump"), faults=("clock",))
+    assert sum(map(is_spare, list_invocations(log, "write"))) <= PLAN.seconds + 1
+
+
+def test_users_workload_keeps_its_keys_and_reads_them_before_their_next_update(monkeypatch):
+    monkeypatch.setitem(WORKLOADS, "mine", replace(WORKLOADS["read-write"], name="mine"))
+    monkeypatch.setitem(user_workloads._source_files_by_workload, "mine", "mine.py")
+    log, _ = run(workloads=("mine",), rate=30)
+    assert not any(map(is_spare, list_invocations(log, "write")))
+    unread = {each["key"] for each in list_invocations(log, "write", end_ns=KILL.at)}
+    for event in (each for each in log.history if each["t"] > KILL.at):
+        if (event["type"], event["f"]) == ("ok", "read"):
+            unread.discard(event["key"])
+        assert (event["type"], event["f"]) != ("invoke", "write") or event["key"] not in unread
+    assert list_invocations(log, "write", KILL.until)
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.usefixtures("without_reports")
+@pytest.mark.parametrize(
+    "loss, options",
+    [
+        ("last", "--workload read-write --nodes 1 --faults kill"),
+        *(
+            pytest.param(*case, marks=pytest.mark.thorough)
+            for case in (
+                ("last", "--workload ordered --nodes 1 --faults stop"),
+                ("last", "--workload elements --nodes 1 --faults kill"),
+                ("cold", "--nodes 1 --build old --other-build new --faults version:upgrade"),
+                ("nothing", "--workload kv,txn-rw-register,ordered,elements,queue --nodes 3 --faults kill"),
+            )
+        ),
+    ],
+)
+def test_real_node_is_accused_exactly_if_it_confesses(splitbrain, tmp_path, loss, options):
+    options += f" --set loses={loss} --time 10 --rate 200 --skip-adapter-check --skip-experiments --json"
+    result = splitbrain("run", "--system", str(ADAPTER), "--out", str(tmp_path), *options.split())
+    assert json.loads(result.stdout)["outcome"] == ("violation" if has_confessed(tmp_path) else "pass")
+    assert loss == "cold" or has_confessed(tmp_path) == (loss != "nothing")

@@ -1,0 +1,219 @@
+"""Keeps the load from overwriting the evidence of a lost update.
+
+A store loses its last write at a restart. But clients keep writing to the same few keys, and those that were waiting
+for the node write first. Every later read is right, and the run passes. So a guard stands between a generator and the
+clients, and may send a *substitute* in place of an operation. `overwrites.py` defines cells and blind updates.
+
+- **While data is at risk,** because a fault is about to strike, a blind update that would overwrite something moves to
+  a *spare key*. A spare key has one update at a time, and rests until several others have been acknowledged. So no
+  request in flight can hide the loss of the last updates. Half of the reads follow the updates there.
+- **At a disturbance,** such as a kill, a restart or an election, the spare keys in use become *cold*: nothing updates
+  them again. The generator's own keys get no blind update until they have been read.
+- **Now and then** an update moves to a cold key at once, so that every fault meets old data.
+- **After concurrent updates,** a cell that has come to rest is read once. Until then, either value would be right.
+
+Compare-and-sets and reads go on racing on the generator's keys, and so do blind updates while nothing is at risk.
+Substitutes take the place of other operations, so the rate stays the same.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from itertools import count
+from random import Random
+from typing import Any, NamedTuple
+
+from splitbrain.workloads.generator import Op
+from splitbrain.workloads.overwrites import Overwrites
+
+FIRST_SPARE_NUMBER = 1_000_000  # far beyond the generators' keys
+RESTING_UPDATES = 4  # for which a spare key rests
+SETTLING_UPDATES = 32  # after which a cell without further updates has come to rest
+# A spare key becomes cold after this many updates, so that its history stays easy to check.
+MAX_SPARE_UPDATES = 64
+UNKNOWN_OUTCOME_DIVISOR = 4  # of the updates that remain
+FOLLOWING_READ_PROBABILITY = 0.5
+COLD_INTERVAL_NS = 1_000_000_000
+MIN_UPDATES_PER_COLD_KEY = 8
+
+
+@dataclass(slots=True)
+class _Cell:
+    update: Op  # the latest one
+    open_updates: int = 0
+    has_raced: bool = False
+    last_number: int = 0  # of its latest acknowledged update; 0 if it has had none
+    known_ns: int = 0  # when the latest operation began that has read the cell, or has overwritten it
+
+
+@dataclass(slots=True, eq=False)
+class _Spare:
+    number: int
+    remaining_updates: int
+    is_open: bool = False
+    has_value: bool = False
+    last_number: int = 0
+
+
+class _OpenOperation(NamedTuple):
+    is_substitute: bool
+    cells: dict[Any, _Cell]  # that it writes
+    spare: _Spare | None
+
+
+@dataclass
+class EvidenceGuard:
+    """Guards one workload. If updates cannot be moved, reads replace them, for at most `max_wait_ns`."""
+
+    overwrites: Overwrites
+    rng: Random
+    max_wait_ns: int
+    is_at_risk: bool = False
+
+    _cells: dict[str, dict[Any, _Cell]] = field(default_factory=dict)  # by the operations' key
+    _spares: list[_Spare] = field(default_factory=list)  # those that are not cold, the least recently used first
+    _spare_numbers: count[int] = field(init=False)
+    _moved_updates: list[Op] = field(default_factory=list)
+    _recent_moves: deque[Op] = field(default_factory=lambda: deque(maxlen=RESTING_UPDATES))
+    _due_reads: list[Op] = field(default_factory=list)
+    _unsettled: deque[tuple[int, Any, _Cell]] = field(default_factory=deque)  # with the number of the racing update
+    _open: dict[int, _OpenOperation] = field(default_factory=dict)  # by process
+    _substitute: Op | None = None  # the latest one, which is invoked or dropped before the next
+    _chosen_spare: _Spare | None = None
+    _update_count: int = 0  # of acknowledged ones
+    _disturbed_ns: int = 0
+    _next_cold_ns: int = 0
+    _next_cold_number: int = 0
+
+    def __post_init__(self) -> None:
+        self._spare_numbers = count(FIRST_SPARE_NUMBER, self.overwrites.numbers_per_move)
+
+    def record_disturbance(self, now_ns: int) -> None:
+        self._disturbed_ns = now_ns
+        self._spares = [spare for spare in self._spares if not spare.is_open and not spare.last_number]
+
+    def choose_substitute(self, op: Op, now_ns: int) -> Op | None:
+        """Returns None if the generator's operation may be sent."""
+        self._chosen_spare = None
+        if self.overwrites.workload.is_read(op.f, op.value):
+            self._substitute = self._choose_read()
+        else:
+            self._substitute = self._protect_cells(op, now_ns) if self.overwrites.is_blind(op) else None
+        return self._substitute
+
+    def is_substitute(self, op: Op) -> bool:
+        """Takes the latest operation, or a result before `record_completion`."""
+        return op is self._substitute if op.type == "invoke" else self._open[op.process].is_substitute
+
+    def _choose_read(self) -> Op | None:
+        if self._due_reads:
+            return self._due_reads.pop(0)
+        if self.is_at_risk and self._recent_moves and self.rng.random() < FOLLOWING_READ_PROBABILITY:
+            reads = self.overwrites.workload.build_reads([self.rng.choice(self._recent_moves)])
+            return self.rng.choice(reads) if reads else None
+        return None
+
+    def _protect_cells(self, update: Op, now_ns: int) -> Op | None:
+        known = self._cells.get(update.key, {})
+        cells = {name: known[name] for name in self.overwrites.list_written_cells(update, known) if name in known}
+        unread = [name for name, cell in cells.items() if cell.last_number and cell.known_ns < self._disturbed_ns]
+        reads = self.overwrites.build_reads(cells[unread[0]].update, unread) if unread else []
+        if not self.overwrites.can_move:
+            return self.rng.choice(reads) if reads and now_ns < self._disturbed_ns + self.max_wait_ns else None
+        self._request_reads(reads)
+        if reads or (self.is_at_risk and any(cell.last_number or cell.open_updates for cell in cells.values())):
+            return self._move(update, self._choose_spare(update))
+        is_cold_key_due = now_ns >= self._next_cold_ns and self._update_count >= self._next_cold_number
+        if is_cold_key_due and not self.overwrites.is_removal(update):
+            return self._move(update, _Spare(next(self._spare_numbers), remaining_updates=1))
+        return None
+
+    def _request_reads(self, reads: list[Op]) -> None:
+        self._due_reads += [read for read in reads if read not in self._due_reads]
+
+    def _choose_spare(self, update: Op) -> _Spare:
+        """A removal prefers a key with a value, which the store could then bring back."""
+        self._spares = [spare for spare in self._spares if spare.remaining_updates]
+        rested_number = max(0, self._update_count - RESTING_UPDATES)
+        free = [spare for spare in self._spares if not spare.is_open and spare.last_number <= rested_number]
+        if not free:
+            self._spares.append(_Spare(next(self._spare_numbers), MAX_SPARE_UPDATES))
+            return self._spares[-1]
+        is_removal = self.overwrites.is_removal(update)
+        return next((spare for spare in free if spare.has_value or not is_removal), free[0])
+
+    def _move(self, update: Op, spare: _Spare) -> Op:
+        self._chosen_spare = spare
+        return self.overwrites.move(update, spare.number)
+
+    def record_invocation(self, op: Op, process: int, now_ns: int) -> None:
+        """Takes every operation of the workload, as it was before its binder saw it."""
+        is_substitute = op is self._substitute
+        spare, cells = self._chosen_spare if is_substitute else None, {}
+        if spare:
+            self._begin_move(op, spare, now_ns)
+        elif not self.overwrites.workload.is_read(op.f, op.value):
+            known = self._cells.setdefault(op.key, {})
+            cells = {name: known.setdefault(name, _Cell(op)) for name in self.overwrites.list_written_cells(op, known)}
+        for cell in cells.values():
+            cell.update, cell.has_raced = op, cell.open_updates > 0
+            cell.open_updates += 1
+        self._open[process] = _OpenOperation(is_substitute, cells, spare)
+
+    def _begin_move(self, update: Op, spare: _Spare, now_ns: int) -> None:
+        self._moved_updates.append(update)
+        spare.is_open = True
+        spare.remaining_updates -= 1
+        if spare in self._spares:
+            self._spares.remove(spare)
+            self._spares.append(spare)
+        else:
+            self._next_cold_ns = now_ns + COLD_INTERVAL_NS
+            self._next_cold_number = self._update_count + MIN_UPDATES_PER_COLD_KEY
+
+    def record_completion(self, invoked: Op, result_type: str, invoked_ns: int) -> None:
+        _, cells, spare = self._open.pop(invoked.process)
+        if self.overwrites.workload.is_read(invoked.f, invoked.value):
+            if result_type == "ok":
+                self._record_read(invoked, invoked_ns)
+            return
+        self._update_count += result_type == "ok"
+        if spare:
+            self._end_move(invoked, spare, result_type)
+        for name, cell in cells.items():
+            cell.open_updates -= 1
+            if result_type == "ok":
+                cell.last_number, cell.known_ns = self._update_count, max(cell.known_ns, invoked_ns)
+                if cell.has_raced:
+                    self._unsettled.append((self._update_count, name, cell))
+        self._settle_resting_cells()
+
+    def _record_read(self, read: Op, invoked_ns: int) -> None:
+        known = self._cells.get(read.key, {})
+        for name in self.overwrites.list_read_cells(read):
+            if cell := known.get(name):
+                cell.known_ns = max(cell.known_ns, invoked_ns)
+
+    def _end_move(self, update: Op, spare: _Spare, result_type: str) -> None:
+        spare.is_open, is_removal = False, self.overwrites.is_removal(update)
+        if result_type == "ok":
+            spare.last_number, spare.has_value = self._update_count, not is_removal
+            self._recent_moves.append(update)
+        elif spare.last_number:
+            spare.remaining_updates = 0  # Several failures in a row would make the key look stuck.
+        elif result_type == "info":  # Such a removal could take effect at any time, and so explain any later loss.
+            spare.remaining_updates = 0 if is_removal else spare.remaining_updates // UNKNOWN_OUTCOME_DIVISOR
+
+    def _settle_resting_cells(self) -> None:
+        """A user's generator may wait for each of its reads, so none of those is replaced."""
+        while self._unsettled and self._unsettled[0][0] <= self._update_count - SETTLING_UPDATES:
+            number, name, cell = self._unsettled.popleft()
+            if cell.last_number == number and not cell.open_updates and self.overwrites.can_move:
+                self._request_reads(self.overwrites.build_reads(cell.update, [name]))
+
+    def list_final_ops(self) -> list[Op]:
+        """Returns those for the spare keys, of which the generator knows nothing."""
+        if not self._moved_updates:
+            return []
+        return self.overwrites.workload.final_ops((update.key, update.value) for update in self._moved_updates)

@@ -1,0 +1,152 @@
+"""Describes how the updates of each kind of workload erase earlier ones, for `evidence.py`.
+
+A *cell* is the smallest thing that an update overwrites: a register, one key of a transaction, one element of a set. An
+update is *blind* if its result does not depend on what it erases. A write is blind. A compare-and-set is not, since it
+fails if the expected value was lost. Appends, increments and transfers erase nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Any
+
+from msgspec.structs import replace
+
+from splitbrain.workloads.generator import Op
+from splitbrain.workloads.ordered.kinds import PLAIN_KEYS
+from splitbrain.workloads.queues import PILE_MODELS
+from splitbrain.workloads.transactions import MAX_STEPS
+from splitbrain.workloads.workload import REGISTER_MODELS, Workload
+
+WHOLE_KEY = ""
+KEY_NUMBER = re.compile(r"\d+")
+QUEUE_MODELS = PILE_MODELS | {"work-queue", "unordered-work-queue"}
+
+
+class Overwrites:
+    """The rules for registers. A cell is named within its operation's `key`."""
+
+    can_move = True
+    numbers_per_move = 1
+
+    def __init__(self, workload: Workload) -> None:
+        self.workload = workload
+
+    def is_blind(self, update: Op) -> bool:
+        return update.f != "cas"
+
+    def is_removal(self, update: Op) -> bool:
+        return update.f in {"delete", "delete-range", "remove"}
+
+    def list_written_cells(self, update: Op, known: Collection[Any]) -> list[Any]:
+        """`known` has the cells of the update's key that have been written before."""
+        return [WHOLE_KEY]
+
+    def list_read_cells(self, read: Op) -> list[Any]:
+        return [WHOLE_KEY]
+
+    def build_reads(self, update: Op, cells: Collection[Any]) -> list[Op]:
+        """Returns the reads that show these cells of the update's key."""
+        return self.workload.build_reads([update])
+
+    def move(self, update: Op, number: int) -> Op:
+        """Returns the same update on the key with this number."""
+        return replace(update, key=_renumber(update.key, number))
+
+
+class ElementOverwrites(Overwrites):
+    """An add or remove does return what it has found, but not if its outcome is unknown."""
+
+    def list_written_cells(self, update: Op, known: Collection[Any]) -> list[Any]:
+        return [update.value]
+
+    def list_read_cells(self, read: Op) -> list[Any]:
+        return [read.value]
+
+    def build_reads(self, update: Op, cells: Collection[Any]) -> list[Op]:
+        return [Op(self.workload.name, self.workload.final, update.key, element) for element in cells]
+
+    def move(self, update: Op, number: int) -> Op:
+        (element,) = self.workload.final_arguments(())
+        return replace(update, key=_renumber(update.key, number), value=element)
+
+
+class QueueOverwrites(Overwrites):
+    """A removal with an unknown outcome explains the loss of any element. Only emptying a queue reads it."""
+
+    def is_removal(self, update: Op) -> bool:
+        return update.f != self.workload.update
+
+
+class TransactionOverwrites(Overwrites):
+    numbers_per_move = MAX_STEPS
+
+    def list_written_cells(self, update: Op, known: Collection[Any]) -> list[Any]:
+        return update.list_written_keys()
+
+    def list_read_cells(self, read: Op) -> list[Any]:
+        return read.list_keys()
+
+    def build_reads(self, update: Op, cells: Collection[Any]) -> list[Op]:
+        return self.workload.final_ops([(update.key, [["r", cell, None] for cell in cells])])
+
+    def move(self, update: Op, number: int) -> Op:
+        """Keys that share their number, as m3-a and m3-b do, go on sharing it."""
+        old_numbers = [KEY_NUMBER.findall(key) for key in update.list_keys()]
+        steps = zip(update.value, map(old_numbers.index, old_numbers), strict=True)
+        return replace(update, value=[[f, _renumber(key, number + offset), value] for (f, key, value), offset in steps])
+
+
+class OrderedOverwrites(Overwrites):
+    """An operation's `key` is the prefix of a round."""
+
+    def is_blind(self, update: Op) -> bool:
+        if update.f == "transaction":
+            return bool(self.list_written_cells(update, [WHOLE_KEY]))
+        return update.f != "compact" and update.value.get("if", {"exists": True}) == {"exists": True}
+
+    def list_written_cells(self, update: Op, known: Collection[Any]) -> list[Any]:
+        steps = [{"f": update.f, **update.value}, *update.value.get("then", ()), *update.value.get("else", ())]
+        keys = [step["key"] for step in steps if step["f"] in {"put", "delete"}]
+        return [*keys, *known] if any(step["f"] == "delete-range" for step in steps) else keys
+
+    def list_read_cells(self, read: Op) -> list[Any]:
+        return [read.value["key"]] if read.f == "get" and read.value.keys() == {"key"} else []
+
+    def build_reads(self, update: Op, cells: Collection[Any]) -> list[Op]:
+        return [Op(self.workload.name, "get", update.key, {"key": cell}) for cell in cells]
+
+    def move(self, update: Op, number: int) -> Op:
+        """Drops the conditions, which were drawn for the keys of the round."""
+        request = {name: value for name, value in update.value.items() if name not in {"if", "guards", "else"}}
+        if "key" in request:
+            request["key"] = PLAIN_KEYS[0]
+        if "then" in request:
+            steps = zip(request["then"], PLAIN_KEYS, strict=False)
+            request["then"] = [{**step, "key": part} if "key" in step else step for step, part in steps]
+        return replace(update, key=_renumber(update.key, number).replace("/", "-"), value=request)
+
+
+class UnknownOverwrites(Overwrites):
+    """In a user's workload, any update may erase its key. Only its generator can name a key, so nothing is moved."""
+
+    can_move = False
+
+    def is_blind(self, update: Op) -> bool:
+        return True
+
+
+def _renumber(key: str, number: int) -> str:
+    """The key keeps its form, on which an adapter may rely."""
+    return KEY_NUMBER.sub(str(number), key)
+
+
+OVERWRITES_BY_MODEL: dict[str, type[Overwrites]] = {
+    **dict.fromkeys(REGISTER_MODELS, Overwrites),
+    **dict.fromkeys(QUEUE_MODELS, QueueOverwrites),
+    **dict.fromkeys(("rw-register", "txn"), TransactionOverwrites),
+    "set": ElementOverwrites,
+    "ordered": OrderedOverwrites,
+}
+"""The updates of the other built-in models erase nothing, or the model notices a loss without a read."""
