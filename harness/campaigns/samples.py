@@ -1,8 +1,8 @@
 """Sorts a campaign's runs into the samples of `rates.py`.
 
-A mark finds its usual rate by the name of the setup, such as "etcd on local, chaos, planner 4". So the name must change
-with whatever changes the rate apart from the store, or a new planner could feign a rise. And it must not change with
-the store's nightly build, or no night would have a rate to compare with.
+A mark finds its usual rate by the name of the setup, such as "etcd on local, chaos, load 5, planner 5". So the name must
+change with whatever changes the rate apart from the store, or a new planner could feign a rise. And it must not change
+with the store's nightly build, or no night would have a rate to compare with.
 
 A row's *peers* are the rows of the matrix that test the same store. The name has a build or a setting only if they
 differ in it. The length of a run is no part of the name, since `rates.py` allows for it.
@@ -23,10 +23,12 @@ from splitbrain.harness.campaigns.matrix import format_campaign_configuration_la
 from splitbrain.harness.campaigns.rates import JudgedRun, Sample, find_rises
 from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.search.chaos_planner import PLANNER_VERSION
 from splitbrain.harness.util.files import JSON_READ_ERRORS
+from splitbrain.workloads.generator import GENERATOR_VERSION
 
 
 class _StoredSamples(msgspec.Struct):
@@ -82,6 +84,8 @@ def _name_setup(plan: Plan, peers: Sequence[Plan]) -> str:
             schedule_version=usual.schedule_version,
         )
     )
+    if not cluster_capabilities(plan.cluster).is_deterministic:  # The load decides which losses a real run notices.
+        label += f", load {GENERATOR_VERSION}"
     if CHAOS in plan.faults:
         return f"{label}, planner {PLANNER_VERSION}"
     return f"{label}, schedule version {plan.schedule_version}" if plan.faults and plan.schedule_version > 1 else label

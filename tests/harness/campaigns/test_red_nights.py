@@ -113,13 +113,14 @@ def test_avoidance_hides_no_rise(tmp_path):
     assert run_night(tmp_path, [STALE] * 13, avoiding=27).outcome == "violation"
 
 
-def test_rate_is_learnt_again_for_a_new_planner(tmp_path, monkeypatch):
+@pytest.mark.parametrize("version, name", [("PLANNER_VERSION", "planner 99"), ("GENERATOR_VERSION", "load 99")])
+def test_rate_is_learnt_again_for_a_new_planner_or_load(tmp_path, monkeypatch, version, name):
     run_night(tmp_path, [STALE], faults=("chaos",))
     mark(tmp_path)
-    monkeypatch.setattr(samples, "PLANNER_VERSION", 99)
+    monkeypatch.setattr(samples, version, 99)
     report = run_night(tmp_path, [STALE] * 40, faults=("chaos",))
     assert report.outcome == "pass"
-    assert "planner 99" in read_group(report)["warnings"][0]
+    assert name in read_group(report)["warnings"][0]
     assert mark(tmp_path).rates[-1].failed == 40
 
 
