@@ -51,7 +51,8 @@ def evaluate_durability_criteria(log: RunLog) -> list[PassCriterion]:
     observed = f"none\n{_explain_untested_cuts(log, cuts)}"
     needs_more_cuts = any(losses.mixed_paths for _, losses in cuts) or _were_all_restarting(log, cuts)
     advice = ADVICE_LONGER_RUN if needs_more_cuts else ADVICE_MOVE_DATA
-    return [PassCriterion(CRITERION_NAME, "a power cut that reaches the data", observed, met=False, advice=advice)]
+    required = "a power cut that reaches the data"
+    return [PassCriterion(CRITERION_NAME, required, observed, met=False, advice=advice, is_about_depth=True)]
 
 
 def list_faults_ruled_out_by_io_uring(log: RunLog, fault_types: Iterable[str]) -> list[UnsupportedFault]:

@@ -32,6 +32,13 @@ HISTORY_REASON = re.compile(
     re.DOTALL,
 )
 INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re.DOTALL)
+# The pass criteria about depth, as releases up to 1.4 wrote them: "name: evidence". They had no field for that.
+CRITERION_ABOUT_DEPTH = re.compile(
+    r"(.* operations answered( before the faults| under faults)?|reads answered while the network was cut"
+    r"|.* faults|.* faults that started|.*took effect|crashes at crash points|holds at the scenario's places"
+    r"|elections after kills of the leader|leaders replaced while they slept or were cut off|a test of durability"
+    r"|memory of each node flat|memory of processes flat|disk of each node bounded): required "
+)
 
 
 def load_stored_findings(result: Any) -> list[Finding]:
@@ -47,11 +54,18 @@ def load_stored_findings(result: Any) -> list[Finding]:
     findings = [
         finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
     ]
+    findings = list(map(_upgrade_missed_criterion, findings))
     # A run.json with the field "client_errors" is recent enough to use the current names of anomalies. So its findings
     # need no conversion.
     if is_json and "client_errors" in fields:
         return findings
     return [_upgrade_lost_update_rule(finding) for finding in findings]
+
+
+def _upgrade_missed_criterion(finding: Finding) -> Finding:
+    if finding.check == Check.PASS_CRITERION and CRITERION_ABOUT_DEPTH.match(f"{finding.subject}: {finding.evidence}"):
+        return msgspec.structs.replace(finding, is_about_depth=True)
+    return finding
 
 
 def _upgrade_lost_update_rule(finding: Finding) -> Finding:
@@ -81,7 +95,8 @@ def _parse_legacy_reason(reason: str, outcome: Outcome) -> Finding:
         return _parse_liveness_reason(reason.removeprefix("liveness: "))
     if reason.startswith("not earned: "):
         subject, _, evidence = reason.removeprefix("not earned: ").partition(": ")
-        return Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=subject, evidence=evidence)
+        missed = Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=subject, evidence=evidence)
+        return _upgrade_missed_criterion(missed)
     if reason.startswith("expected: "):
         return Finding(Outcome.VIOLATION, Check.CONTROL)
     if reason == INTERRUPTED_MESSAGE:

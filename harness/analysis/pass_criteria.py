@@ -22,6 +22,10 @@ Usually a criterion is missed because Splitbrain sent too little, or because a f
 refused most requests before any fault, or has kept an absent leader although it had time to replace it, the criterion
 is an unexplained failure instead.
 
+A criterion is *about depth* if it only asks for more load or more faults. A run that misses it has still run to its end
+and seen the store after its faults, as the short runs of a bisection do. A run that misses any other criterion is no
+evidence that a failure is absent.
+
 The harness extends a run if more time could meet a missing criterion (`find_criteria_needing_longer_run`). The criteria
 stay the same, so extending a run never lowers the bar.
 """
@@ -118,6 +122,11 @@ class PassCriterion(msgspec.Struct, frozen=True):
     advice: str = ""  # The user sees this advice if the criterion was not met.
     failure: str = ""  # the rule of liveness, if the store may be why the criterion was not met
     slow_ns: tuple[int, int] | None = None  # the time in which the store was too slow, if that is its failure
+    is_about_depth: bool = False
+
+
+def _mark_as_about_depth(criteria: Iterable[PassCriterion]) -> list[PassCriterion]:
+    return [msgspec.structs.replace(criterion, is_about_depth=True) for criterion in criteria]
 
 
 def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
@@ -129,25 +138,32 @@ def evaluate_pass_criteria(log: RunLog) -> list[PassCriterion]:
     if log.faults.stored_places:
         missed = explain_missed_places(log)
         observed = f"that {missed}" if missed else "evidence"
-        criteria.append(PassCriterion(STORED_PLACES_CRITERION, "evidence", observed, met=missed is None))
-    return [*criteria, *_crash_point_criteria(log), *_recovery_criteria(log), *_final_read_criteria(log)]
+        criteria.append(
+            PassCriterion(STORED_PLACES_CRITERION, "evidence", observed, met=missed is None, is_about_depth=True)
+        )
+    criteria += _mark_as_about_depth(_crash_point_criteria(log))
+    return [*criteria, *_recovery_criteria(log), *_final_read_criteria(log)]
 
 
 def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
     criteria = [*_load_criteria(log), *_unscheduled_type_criteria(log).values(), *_started_type_criteria(log).values()]
     criteria += _aimed_fault_criteria(log).values()
     criteria += _interrupted_type_criteria(log).values()
+    criteria = _mark_as_about_depth(criteria)
     interrupted_ids = find_interrupted_custom_faults(log)
     for fault in list_started_faults(log):
         if fault.id not in interrupted_ids:
-            criteria.append(_fault_phase_criterion(log, fault, FaultPhase.TOOK_EFFECT, "took effect"))
+            effect = _fault_phase_criterion(log, fault, FaultPhase.TOOK_EFFECT, "took effect")
+            criteria += _mark_as_about_depth([effect])
         criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
-    return [*criteria, *_election_criteria(log), *_failover_criteria(log), *_partition_read_criteria(log)]
+    reactions = [*_election_criteria(log), *_failover_criteria(log), *_partition_read_criteria(log)]
+    return criteria + _mark_as_about_depth(reactions)
 
 
 def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     criteria = [*_workload_success_criteria(log), *_unscheduled_type_criteria(log).values()]
     criteria += _aimed_fault_criteria(log).values()
+    criteria = _mark_as_about_depth(criteria)
     # With `--faults chaos`, faults overlap, so a fault may find that another fault has already taken down all its
     # targets. It then does nothing, and there is nothing for the cluster to recover from.
     without_live_targets = {step.fault for step in log.faults.steps if step.evidence.get("targets_down")}
@@ -156,7 +172,8 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
             criteria.append(_fault_phase_criterion(log, fault, FaultPhase.HEAL_CONFIRMED, "recovered"))
     if log.schedule:
         effective_count = sum(FaultPhase.TOOK_EFFECT in phases for phases in phases_reached_by_each_fault(log).values())
-        criteria.append(_minimum_count_criterion(ANY_EFFECT_CRITERION, 1, effective_count, "use another --seed"))
+        any_effect = _minimum_count_criterion(ANY_EFFECT_CRITERION, 1, effective_count, "use another --seed")
+        criteria += _mark_as_about_depth([any_effect])
     return criteria
 
 

@@ -158,4 +158,5 @@ def _growth_criterion(
         observed = f"too little was measured: {observed}"
     required = f"at most {max_growth:.0%} more in the last third of the {period} than in the second"
     failure = "growth" if has_enough_samples else ""
-    return PassCriterion(name, required, observed, met=has_enough_samples and is_bounded, failure=failure)
+    is_met = has_enough_samples and is_bounded
+    return PassCriterion(name, required, observed, is_met, failure=failure, is_about_depth=True)

@@ -73,6 +73,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     update_index: int | None = None  # the invocation of the update that the response lacks, if it was traced
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
     occurs_without_loss: bool = False  # for an ignored condition that no lost update explains
+    is_about_depth: bool = False  # for a missed pass criterion that only asks for more load or more faults
     earlier_error: str = ""  # the node's error as releases before 1.0 wrote it in `rule` or `part`, if that differs
     former_signatures: tuple[str, ...] = ()  # what release 1.1 may have called a crash, even if that is the same
     signature_in_1_2: str = ""  # likewise for that release

@@ -29,7 +29,13 @@ def review_criteria(
         if is_alone and criterion.advice and criterion.advice not in advice_given:
             evidence += f"; {criterion.advice}"
             advice_given.add(criterion.advice)
-        shortfall = Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=criterion.name, evidence=evidence)
+        shortfall = Finding(
+            Outcome.INCONCLUSIVE,
+            Check.PASS_CRITERION,
+            subject=criterion.name,
+            evidence=evidence,
+            is_about_depth=criterion.is_about_depth,
+        )
         failure = Finding(
             Outcome.INCONCLUSIVE, Check.LIVENESS, criterion.failure, evidence=f"{criterion.name}: {evidence}"
         )

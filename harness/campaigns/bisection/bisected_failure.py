@@ -6,7 +6,6 @@ the failure here. `failure_evidence.py` has the two exceptions.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 
@@ -21,10 +20,7 @@ from splitbrain.harness.failures.same_failure import find_expected_failure, matc
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 
-# A run that misses one of these coverage requirements has not seen the store after its faults. The others ask for more
-# load or more faults than a short scenario has, although that can show its failure.
-REQUIREMENT_OF_THE_END = re.compile(r"^final reads|^updates after the last fault$| in time$| recovered$")
-HARMLESS_CHECKS = frozenset({Check.GUARANTEE_HELD, Check.PASS_CRITERION, Check.CONTROL})
+HARMLESS_CHECKS = frozenset({Check.GUARANTEE_HELD, Check.CONTROL})
 
 
 class BisectedFailure:
@@ -77,7 +73,7 @@ class BisectedFailure:
 
     def _may_hide(self, finding: Finding) -> bool:
         if finding.check == Check.PASS_CRITERION:
-            return bool(REQUIREMENT_OF_THE_END.search(finding.subject))
+            return not finding.is_about_depth  # A short scenario can show its failure with little load and few faults.
         if finding.check == Check.UNDECIDED:
             return parse_signature(self.failure.signature).rule not in STORE_CHECKS
         return not finding.is_violation and finding.check not in HARMLESS_CHECKS

@@ -313,3 +313,21 @@ def test_findings_of_a_current_run_are_loaded_unchanged() -> None:
     finding = {"outcome": "violation", "check": "history", "rule": "lost-update", "evidence": "Not durable."}
     (loaded,) = load_stored_findings({"findings": [finding], "client_errors": []})
     assert loaded.rule == "lost-update"
+
+
+@pytest.mark.parametrize(
+    "subject, evidence, is_about_depth",
+    [
+        ("register cas operations answered under faults", "required at least 5, observed 1", True),
+        ("kill-1 (n2) took effect", "required evidence, observed none", True),
+        ("power faults", "required at least 1, observed none, since the run is too short", True),
+        ("power faults", "durability was not tested, since the store needs io_uring", False),
+        ("kill-1 (n2) recovered", "required evidence, observed none", False),
+        ("final reads after healing", "required 12 answered, observed 11 answered", False),
+        ("a full load", "the load ended since n1 served no updates", False),
+    ],
+)
+def test_missed_criterion_of_an_earlier_release_is_about_depth_by_its_name(subject, evidence, is_about_depth) -> None:
+    finding = {"outcome": "inconclusive", "check": "requirement", "subject": subject, "evidence": evidence}
+    for stored in ({"findings": [finding], "client_errors": []}, {"reasons": [f"not earned: {subject}: {evidence}"]}):
+        assert [each.is_about_depth for each in load_stored_findings(stored)] == [is_about_depth]

@@ -116,6 +116,19 @@ def test_every_fault_must_take_effect_and_heal() -> None:
         assert fault.id in reasons
 
 
+def test_only_criteria_for_more_load_or_faults_are_about_depth() -> None:
+    log = make_passing_log()
+    log.faults.steps = [step for step in log.faults.steps if step.phase in {"requested", "installed", "healed"}]
+    log.operations.completions = [each for each in log.operations.completions if each[2] != "cas"]
+    log.final.read_count = 0
+    depth = {finding.subject: finding.is_about_depth for finding in collect_findings(log, {}, RaftCheck())}
+    fault = "partition-1 (halves, leader in the minority)"
+    assert depth[f"{fault} took effect"]
+    assert depth["register cas operations answered under faults"]
+    assert not depth[f"{fault} recovered"]
+    assert not depth["final reads after healing"]
+
+
 def test_gap_in_node_events_is_inconclusive() -> None:
     message = "events of n2 may be missing, since they were not read in time: use a lower --rate"
     assert decide_outcome(make_passing_log(), raft=RaftCheck(nodes_with_gaps=["n2"])) == ("inconclusive", message)

@@ -23,7 +23,7 @@ from tests.support.harness.scripted_search import bisect, fail_from, finish, lis
 from tests.support.sampling import seeds
 
 NO_CRASH_POINT = make_result_with_findings(
-    Plan(), Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=CRASH_POINT_CRITERION)
+    Plan(), Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject=CRASH_POINT_CRITERION, is_about_depth=True)
 )
 FAILS_AT_5 = make_result_with_findings(Plan(), Finding(Outcome.VIOLATION, Check.HISTORY, LOST, at_ns=5))
 

@@ -190,12 +190,19 @@ def test_run_that_has_served_nothing_is_no_pass(served: int, verdict: str) -> No
         ("log-matching", Check.EVENTS, "", "unjudged"),
         (LOST, Check.PASS_CRITERION, "final reads after healing", "unjudged"),
         ("liveness/reads", Check.PASS_CRITERION, "recovery in time", "unjudged"),
-        (LOST, Check.PASS_CRITERION, "register cas operations answered under faults", "pass"),
+        ("liveness/reads", Check.PASS_CRITERION, "a full load", "unjudged"),
+        ("liveness/reads", Check.PASS_CRITERION, "a full wait", "unjudged"),
+        (LOST, Check.PASS_CRITERION, "a requirement of tomorrow", "unjudged"),
     ],
 )
 def test_run_is_a_pass_only_if_the_check_for_the_failure_has_finished(followed, check, subject, verdict) -> None:
     run = make_result_with_findings(Plan(), Finding(Outcome.INCONCLUSIVE, check, subject=subject))
     assert judge_run(BisectedFailure(Failure(followed)), run) == verdict
+
+
+def test_run_that_only_lacks_depth_is_a_pass() -> None:
+    run = make_result_with_findings(Plan(), Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, is_about_depth=True))
+    assert judge_run(BisectedFailure(Failure(LOST)), run) == "pass"
 
 
 @pytest.mark.parametrize(
