@@ -289,6 +289,7 @@ class JobDispatcher:
             for record in records
         ]
         expected, errors = sorted(collect_signatures(observations)), list_standstill_errors(observations, known)
+        job = replace(job, plan=replace(job.plan, job_key=job.key))
         job = replace(job, known=known, expected=tuple(expected), standstill_errors=errors)
         self._pool.submit_job(replace(job, stops_at_anomaly=should_stop_at_anomaly(observations)))
 

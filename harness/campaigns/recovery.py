@@ -13,7 +13,6 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.campaigns.jobs import (
-    Job,
     JobKey,
     JobResult,
     can_retry,
@@ -118,11 +117,12 @@ def recover_runs_missing_from_journal(
         stored = try_read_stored_run(path)
         if stored is None:
             continue
-        job = _find_job_of_run(cells, stored)
-        if job is None or job.key in skip or only not in {None, job.key}:
+        key = stored.plan.job_key or _guess_job_key(cells, stored)
+        if key is None or key in skip or only not in {None, key}:
             continue
         if record := _recover_result(path.parent, stored, progress):
-            yield JobResult(job.cell, job.number, record, [summarize_run_for_campaign(record)], is_rerun=job.is_rerun)
+            cell_index, number, is_rerun = key
+            yield JobResult(cell_index, number, record, [summarize_run_for_campaign(record)], is_rerun=is_rerun)
 
 
 def recover_killed_run(plan: Plan, since_unix_seconds: float, progress: ProgressReporter) -> RunResult | None:
@@ -146,8 +146,8 @@ def _recover_result(folder: Path, stored: StoredRun, progress: ProgressReporter)
     return record
 
 
-def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
-    """Returns the campaign job that produced a stored run, or None if no job matches.
+def _guess_job_key(cells: tuple[Cell, ...], stored: StoredRun) -> JobKey | None:
+    """Finds the job of a run that lacks the key: one of an earlier release, or a simulation of another revision.
 
     A job matches if it has the same settings as the run, or the same command line. The command line is needed because
     `--faults chaos` replaces some of a run's settings with random values. It also appends the load that it has chosen.
@@ -159,9 +159,9 @@ def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
         if plan.as_requested() != stored.plan.as_requested() and format_rerun_command_outside_campaign(plan) != command:
             continue
         if cell.in_memory:
-            return make_job_to_rerun_failing_seed(cell_index, cell, seed, "", "")
+            return make_job_to_rerun_failing_seed(cell_index, cell, seed, "", "").key
         if seed in cell.all_seeds:
-            return make_job_for_test_matrix_cell(cell_index, cell, cell.all_seeds.index(seed), "", "")
+            return make_job_for_test_matrix_cell(cell_index, cell, cell.all_seeds.index(seed), "", "").key
     return None
 
 

@@ -116,6 +116,9 @@ class Plan(RunSpec, frozen=True):
     load_periods: tuple[LoadPeriod, ...] = ()
     inspects_nodes: bool = False
 
+    # The `JobKey` of a campaign's run, by which the campaign finds its verdict if its process dies.
+    job_key: tuple[int, int, bool] | None = None
+
     @property
     def opening_seconds(self) -> float:
         """Returns the length of the period without faults with which a new search begins."""

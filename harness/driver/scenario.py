@@ -164,7 +164,8 @@ def build_replay_scenario(
         plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.times.extended_ns) / SECOND)
         periods = log.times.baseline_end_ns, log.times.faults_end_ns, log.times.planned_faults_end_ns
         scenario = msgspec.structs.replace(scenario, plan=plan, periods=periods)
-    return record_failure(msgspec.structs.replace(scenario, operations=operations), failure, findings)
+    plan = msgspec.structs.replace(scenario.plan, job_key=None)
+    return record_failure(msgspec.structs.replace(scenario, plan=plan, operations=operations), failure, findings)
 
 
 def record_failure(scenario: Scenario, failure: FailedCheck | None, findings: Sequence[Finding]) -> Scenario:

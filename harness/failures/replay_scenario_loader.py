@@ -134,7 +134,7 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     Raises `UsageError` if schedule.json is missing, or if one of the files is invalid.
     """
     try:
-        plan = msgspec.convert(metadata["plan"], Plan)
+        plan = msgspec.structs.replace(msgspec.convert(metadata["plan"], Plan), job_key=None)
         failure = msgspec.convert(metadata.get("failure"), FailedCheck | None)
         history = read_json_lines(run_folder / "history.jsonl")
     except (KeyError, msgspec.DecodeError) as error:

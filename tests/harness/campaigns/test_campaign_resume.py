@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import CodeUnderTest
@@ -15,11 +19,12 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
-from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
+from splitbrain.harness.campaigns.recovery import read_stored_run, recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.commands.campaign import _print_campaign_summary
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.driver.scenario import decode_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.errors import UsageError
@@ -195,6 +200,45 @@ def test_violation_of_a_killed_search_is_recovered_although_its_load_was_varied(
     runner = FakeRunner()
     assert run_fake_campaign(tmp_path, runner, campaign).outcome == Outcome.VIOLATION
     assert runner.seeds == [2]
+
+
+@given(
+    faults=st.sampled_from(["chaos", "kill"]),
+    overhead_seconds=st.sampled_from([2, 10]),
+    steered=st.sampled_from([(), ("cache=small",)]),
+    failure=st.sampled_from([GENERIC_VIOLATION, Finding(Outcome.INCONCLUSIVE, Check.EXIT, evidence="n2 exited")]),
+    failing_run=st.integers(1, 3),
+    deaths=st.dictionaries(st.integers(1, 3), st.sampled_from([MemoryError, SimulatedKill]), min_size=1),
+)
+@settings(max_examples=25, deadline=None)
+def test_stored_failure_counts_whichever_process_dies_after_storing_it(
+    faults, overhead_seconds, steered, failure, failing_run, deaths
+) -> None:
+    """A night lengthens the runs of chaos if they have much overhead, and the search may steer their settings."""
+    runner = FakeRunner(lambda _: failure if len(runner.runs) == failing_run else None)
+
+    def run(plan: Plan, *arguments):
+        result = runner(replace(plan, options=steered), *arguments)
+        if death := deaths.get(len(runner.runs)):
+            raise death
+        return replace(result, load_seconds=plan.seconds, wall_seconds=plan.seconds + overhead_seconds)
+
+    campaign = Campaign("night", (Matrix(seeds="1..3", faults=(faults,)),), time="5h", retries=2)
+    with tempfile.TemporaryDirectory() as out:
+        report = None
+        while report is None:
+            with suppress(SimulatedKill):
+                report = run_fake_campaign(Path(out), run, campaign)
+    assert (report.outcome, runner.seeds) == (failure.outcome, [1, 2, 3])
+
+
+def test_real_runs_store_the_key_of_their_job_but_their_scenarios_do_not(tmp_path: Path) -> None:
+    campaign = Campaign("small", (Matrix(seeds="1..2", clusters=("sim",), faults=("none",), time=10, rate=10),))
+    folder = run_fake_campaign(tmp_path, None, campaign).folder
+    stored = [read_stored_run(path) for path in sorted(folder.glob("2*/run.json"))]
+    assert [run.plan.job_key for run in stored] == [(0, 0, False), (0, 1, False)]
+    scenarios = [decode_scenario(path.read_bytes()) for path in folder.glob("2*/scenario.json")]
+    assert [scenario.plan.job_key for scenario in scenarios] == [None, None]
 
 
 def test_ended_campaign_starts_over_in_a_new_folder(tmp_path: Path) -> None:
