@@ -53,6 +53,7 @@ from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.runner.revision_simulator import (
     is_build_from_other_git_revision,
     run_cli_on_revision_and_parse_json,
@@ -331,7 +332,7 @@ def assert_scenario_passes(
 
     Raises `AssertionError` if:
 
-    - a run finds a violation,
+    - a run has a violation or an unexplained failure,
     - the runs do not fit into `seconds`,
     - no run held a thread at the scenario's places, or
     - no run tested anything, because in each of them no operation succeeded or no fault took effect.
@@ -383,7 +384,7 @@ def _raise_if_places_were_missed(results: list[RunResult]) -> None:
 
 def _raise_if_run_failed(result: RunResult, run_label: str) -> None:
     __tracebackhide__ = True
-    if result.outcome == Outcome.VIOLATION:
+    if classify_run(result).has_failure:
         lines = [result.reasons[0], f"{run_label}; its report: {render_html_report_if_missing(Path(result.run))}"]
         if result.adapter_check_skipped:
             lines.append(ADAPTER_CHECK_SKIPPED_WARNING)

@@ -406,6 +406,24 @@ def test_replay_fixture_fails_unless_operations_succeed_and_a_fault_takes_effect
             replay.assert_scenario_passes(file, 3, tmp_path)
 
 
+@pytest.mark.parametrize("outcome", [Outcome.INCONCLUSIVE, Outcome.INFRASTRUCTURE])
+def test_replay_fixture_fails_on_an_unexplained_failure(
+    outcome: Outcome, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_scenario(scenario: Scenario, *_: object, **__: object) -> RunResult:
+        (tmp_path / "faults.jsonl").write_text(json.dumps({"phase": FaultPhase.TOOK_EFFECT, "fault": "kill-1"}) + "\n")
+        (tmp_path / "report.html").touch()
+        result = make_run_result(scenario.plan, outcome, ["n2 exited unexpectedly"])
+        result.run, result.operations, result.findings = str(tmp_path), {"ok": 9}, [Finding(outcome, Check.EXIT)]
+        return result
+
+    monkeypatch.setattr(replay, "run_scenario", run_scenario)
+    file = tmp_path / "scenario.json"
+    file.write_bytes(encode_scenario(SCENARIO))
+    with pytest.raises(AssertionError, match="n2 exited unexpectedly\nrun 1 of 3"):
+        replay.assert_scenario_passes(file, 3, tmp_path)
+
+
 def make_every_fifth_read_stale(store: Path) -> None:
     """Changes the example store so that only its leader serves reads, and every fifth read of a key finds no value.
 
