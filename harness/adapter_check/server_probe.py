@@ -6,7 +6,6 @@ is kept only until the command ends, since the server may be replaced at any tim
 
 from __future__ import annotations
 
-import json
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +17,6 @@ from msgspec.structs import replace
 from splitbrain.harness.adapter_check.conformance import ClusterOpener, save_logs
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
-from splitbrain.harness.adapters.protocol_clients.base import IGNORED_CONDITION
 from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.process.ledger import temp_folder_prefix
@@ -75,7 +73,7 @@ def _remove_features(adapter: PreparedAdapter, evidence: Mapping[str, str]) -> P
         has_leader=capabilities.has_leader and "is_leader" not in evidence,
         has_local_state=capabilities.has_local_state and "local_state" not in evidence,
         skip_requests=missing_kinds | capabilities.skip_requests,
-        notes=(*capabilities.notes, *_describe_missing_features(evidence), *_advise_on_ignored(adapter, evidence)),
+        notes=(*capabilities.notes, *_describe_missing_features(evidence)),
     )
     disabled = select_request_kinds(kinds, capabilities.skip_requests)
     return replace(adapter, capabilities=capabilities).with_settings(disabled_requests=disabled)
@@ -91,15 +89,6 @@ def _describe_missing_features(evidence: Mapping[str, str]) -> list[str]:
     for name, reason in evidence.items():
         names_by_reason[reason].append(name)
     return [f"the probe left out {join_with_and(names)}: {reason}" for reason, names in names_by_reason.items()]
-
-
-def _advise_on_ignored(adapter: PreparedAdapter, evidence: Mapping[str, str]) -> list[str]:
-    protocol = adapter.capabilities.protocol
-    ignored = [name for name, reason in evidence.items() if reason.endswith(IGNORED_CONDITION)]
-    if protocol is None or not ignored:
-        return []
-    declaration = f"skip_probes = {json.dumps([*protocol.skip_probes, *ignored])}"
-    return [f"to count an ignored condition as a violation, put this into the adapter: {declaration}"]
 
 
 def _run_probes(

@@ -26,7 +26,6 @@ class ProtocolDeclaration(msgspec.Struct, frozen=True):
     """The client's methods. It is empty if the adapter overrides one, since they depend on each other."""
     client_methods: tuple[str, ...] = ()
     """The client's methods, whatever the adapter does with them."""
-    skip_probes: tuple[str, ...] = ()
 
 
 def list_client_members(adapter: System) -> dict[str, object]:
@@ -53,5 +52,4 @@ def read_protocol_declaration(adapter: System) -> ProtocolDeclaration | None:
         adapter.describe_assumptions(),
         () if is_changed or find_client_program(adapter) else tuple(methods),
         tuple(methods),
-        tuple(adapter.skip_probes or ()),
     )

@@ -1,7 +1,8 @@
 """The base class of protocol clients: adapters that speak a standard protocol, and leave `command` to a subclass.
 
 A probe is a function that tries one optional feature on a healthy server. It tells whether the server has the feature,
-never whether the feature works correctly: that is for the run to find out.
+never whether the feature works correctly: that is for the run to find out. So a server has each option that it accepts,
+even one that it then ignores.
 """
 
 from __future__ import annotations
@@ -21,7 +22,6 @@ PROBE_RETRY_SECONDS = 0.3
 SETUP_REQUEST_SECONDS = 5.0
 MAX_EVIDENCE_LENGTH = 200
 NOT_IN_CLIENT = "not sent by the protocol's client"
-IGNORED_CONDITION = "but ignores it, so clients that rely on it are unsafe"
 ORDERED_ASSUMPTIONS = {
     "has_revisions": "one revision counter orders all changes",
     "scans_are_fresh": "listings are up to date",
@@ -36,13 +36,6 @@ Probe = Callable[[Any, str], object]
 
 class Unsupported(Exception):
     """Raised by a probe if the server lacks a feature. The message is the evidence, such as the server's error."""
-
-
-class Ignored(Unsupported):
-    """Raised by a probe if the server accepts a condition and never honours it, which may also be a bug."""
-
-    def __init__(self, condition: str) -> None:
-        super().__init__(f"the server accepts {condition} {IGNORED_CONDITION}")
 
 
 def is_external_cluster(settings: Mapping[str, Any]) -> bool:

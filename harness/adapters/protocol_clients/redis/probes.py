@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from splitbrain.harness.adapters.api import CasMismatch, NotDone
-from splitbrain.harness.adapters.protocol_clients.base import Ignored, Probe, Unsupported
+from splitbrain.harness.adapters.protocol_clients.base import Probe, Unsupported
 from splitbrain.harness.adapters.protocol_clients.redis import scripts
 from splitbrain.harness.adapters.protocol_clients.redis.data_types import DataTypeOperations
 from splitbrain.harness.adapters.protocol_clients.redis.session import LUA, MULTI, ErrorReply, Session
@@ -37,31 +37,6 @@ def _try_cas(client: Session, key: str) -> None:
     client.call("SET", key, 1)
     with suppress(CasMismatch):
         DataTypeOperations().cas(client, key, "1", "2")
-
-
-def _try_set_option(*option: str) -> Probe:
-    """Some servers skip the options of SET that they do not know, and then answer OK for a missing key."""
-
-    def probe(client: Session, key: str) -> None:
-        if client.call("SET", key, 1, *option) is not None:
-            raise Ignored(f"the option {option[0]} of SET")
-
-    return probe
-
-
-def _try_set_if_absent(client: Session, key: str) -> None:
-    client.call("SET", key, 1)
-    _try_set_option("NX")(client, key)
-
-
-def _try_lock(client: Session, key: str) -> None:
-    _try_set_if_absent(client, key)
-    client.call("SET", key, 1, "NX", "EX", 9)
-
-
-def _try_expiring_overwrite(client: Session, key: str) -> None:
-    _try_set_option("XX")(client, key)
-    client.call("SET", key, 1, "XX", "EX", 9)
 
 
 def _require_single_keyspace(client: Session) -> None:
@@ -101,8 +76,8 @@ SPELLINGS: dict[str, tuple[str, Probe]] = {
     "redis:mget": ("read with MGET", _sending("MGET @")),
     "redis:milliseconds": ("give a time to live in milliseconds", _sending("SET @ 1 PX 9000", "PEXPIRE @ 9000")),
     "redis:mset": ("write with MSET", _sending("MSET @ 1")),
-    "redis:set-get": ("write with SET GET", _try_set_option("GET")),
-    "redis:set-ifeq": ("compare and set with SET IFEQ", _try_set_option("IFEQ", "2")),
+    "redis:set-get": ("write with SET GET", _sending("SET @ 1 GET")),
+    "redis:set-ifeq": ("compare and set with SET IFEQ", _sending("SET @ 1 IFEQ 2")),
     "redis:setex": ("write with SETEX", _sending("SETEX @ 9 1")),
     "redis:setnx": ("create with SETNX", _sending("SETNX @ 1")),
     "redis:small-pages": ("begin a SCAN with a small COUNT", _try_scan),
@@ -113,7 +88,7 @@ PROBES: dict[str, Probe] = {
     **dict.fromkeys(("cas", "release"), _try_cas),
     **dict.fromkeys(("cas_pair", "transfer", "put:if-value", "delete:if-value"), _try_watch),
     **dict.fromkeys(("transaction:if-absent", "transaction:if-exists", "transaction:if-value"), _try_watch),
-    **dict.fromkeys(("acquire", "put:if-absent"), _try_set_if_absent),
+    **dict.fromkeys(("acquire", "put:if-absent"), _sending("SET @ 1 NX")),
     "acquire_again": _running(scripts.ACQUIRE_REENTRANT, "1"),
     "acquire_fenced": _running(scripts.ACQUIRE_FENCED, "1"),
     **dict.fromkeys(("append", "elements"), _sending("RPUSH @ 1", "LRANGE @ 0 -1")),
@@ -129,11 +104,11 @@ PROBES: dict[str, Probe] = {
     "expiry_put": _sending("SET @ 1 EX 9"),
     "expiry_renew": _sending("EXPIRE @ 9"),
     "persist": _sending("PERSIST @"),
-    "write:if-absent": _try_lock,
-    "write:if-exists": _try_expiring_overwrite,
+    "write:if-absent": _sending("SET @ 1 NX EX 9"),
+    "write:if-exists": _sending("SET @ 1 XX EX 9"),
     **dict.fromkeys(("get:keys-only", "read:exists"), _sending("EXISTS @")),
-    "put:if-exists": _try_set_option("XX"),
-    "put:previous": _try_set_option("GET"),
+    "put:if-exists": _sending("SET @ 1 XX"),
+    "put:previous": _sending("SET @ 1 GET"),
     "delete:previous": _sending("GETDEL @"),
     **dict.fromkeys(("ordered_scan", "scan:timed"), _try_scan),
     "ordered_transaction": _try_transaction_across_slots,

@@ -1,8 +1,4 @@
-"""Finds out which optional parts of the S3 API a server has.
-
-A server lacks a feature if it rejects the request, or ignores the option in every try, as HTTP servers do with headers
-that they do not know. A feature that works even once stays on, and the run then finds the cases in which it does not.
-"""
+"""Finds out which optional parts of the S3 API a server rejects."""
 
 from __future__ import annotations
 
@@ -11,12 +7,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.protocol_clients.base import Ignored, Unsupported
+from splitbrain.harness.adapters.protocol_clients.base import Unsupported
 from splitbrain.harness.adapters.protocol_clients.s3.bucket import Bucket
 from splitbrain.harness.adapters.protocol_clients.s3.wire import S3Error
 from splitbrain.harness.adapters.protocols.ordered import Condition, Reply, Scan
 
-CONDITION_TRIES = 8
 REJECTION_STATUSES = frozenset({400, 403, 405, 501})
 OTHER_ETAG = "0123456789abcdef" * 2
 
@@ -39,11 +34,8 @@ def run_probe(probe: BucketProbe, bucket: Bucket, key: str) -> None:
 
 def _probe_condition(update: Update, bucket: Bucket, key: str, *, header: str) -> None:
     condition = Condition(key, version=OTHER_ETAG) if header == "If-Match" else Condition(key, exists=False)
-    for number in range(CONDITION_TRIES):
-        bucket.put(key, b"old%d" % number)
-        if not update(bucket, key, b"new%d" % number, condition).applied:
-            return
-    raise Ignored(header)
+    bucket.put(key, b"old")
+    update(bucket, key, b"new", condition)
 
 
 def _delete(bucket: Bucket, key: str, _body: bytes, condition: Condition) -> Reply:

@@ -25,7 +25,6 @@ from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.clients.statements import find_sent_statements, start_statement_log
 from splitbrain.harness.adapters.declarations.optional_attributes import read_request_kinds
 from splitbrain.harness.adapters.preparation.dependencies import install_libraries
-from splitbrain.harness.adapters.protocol_clients.base import Unsupported
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
 from splitbrain.harness.adapters.protocol_clients.redis.data_types import DataTypeOperations
 from splitbrain.harness.adapters.protocol_clients.redis.ordered import OrderedOperations
@@ -153,9 +152,13 @@ def test_a_lock_is_one_command() -> None:
     assert wire.sent == [("SET", "k", "1", "NX", "EX", 3)] * 2
 
 
-def test_ignored_option_is_unsupported() -> None:
-    with pytest.raises(Unsupported, match="IFEQ"):
-        PROBES["redis:set-ifeq"](ScriptedWire("OK").session, "k")
+@pytest.mark.parametrize(
+    "kind, option", [("redis:set-ifeq", "IFEQ"), ("acquire", "NX"), ("write:if-exists", "XX"), ("put:previous", "GET")]
+)
+def test_option_that_the_server_accepts_and_ignores_stays_in_the_test(kind: str, option: str) -> None:
+    wire = ScriptedWire("OK", "OK")
+    PROBES[kind](wire.session, "k")
+    assert option in wire.sent[-1]
 
 
 def test_a_full_server_lacks_no_feature() -> None:

@@ -1,6 +1,5 @@
 """Tests the S3 client, and what all protocol clients share, against a small server on loopback."""
 
-import itertools
 import os
 import subprocess
 import sys
@@ -13,7 +12,6 @@ import pytest
 
 from splitbrain import protocols
 from splitbrain.harness.adapter_check.conformance import run_adapter_check
-from splitbrain.harness.adapter_check.server_probe import _describe_missing_features
 from splitbrain.harness.adapter_check.step_catalog import list_steps, list_steps_before_run
 from splitbrain.harness.adapters.api import CasMismatch, Node, NotDone
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
@@ -269,15 +267,12 @@ def test_wrong_credentials_are_explained(store, server, node):
         store.begin([replace(node, seconds=0)])
 
 
-@pytest.mark.parametrize(
-    "pattern, is_left_out", [("i", True), ("r", True), ("h", False), ("iiih", False), ("e", False)]
-)
-def test_the_probe_does_not_take_a_bug_for_a_missing_feature(store, server, node, pattern, is_left_out):
-    """The server in turn ignores (i), rejects (r) or honours (h) the condition, or has an error (e)."""
-    reactions = itertools.cycle(pattern)
+@pytest.mark.parametrize("behaviour, is_left_out", [("i", False), ("r", True), ("h", False), ("e", False)])
+def test_the_probe_does_not_take_a_bug_for_a_missing_feature(store, server, node, behaviour, is_left_out):
+    """The server ignores (i), rejects (r) or honours (h) the condition, or has an error (e)."""
 
     def intercept(request):
-        reaction = next(reactions) if "If-None-Match" in request.headers else "h"
+        reaction = behaviour if "If-None-Match" in request.headers else "h"
         if reaction == "i":
             del request.headers["If-None-Match"]
         return {"r": make_error(501, "NotImplemented"), "e": make_error(500, "InternalError")}.get(reaction)
@@ -285,8 +280,6 @@ def test_the_probe_does_not_take_a_bug_for_a_missing_feature(store, server, node
     server.intercept = intercept
     evidence = store.probe_server(node, [node])
     assert list(evidence) == ["put:if-absent"] * is_left_out
-    note = "".join(_describe_missing_features(evidence))
-    assert ("If-None-Match but ignores it" in note) == (pattern == "i")
     store.skip_probes = ["put:if-absent"]
     assert not store.probe_server(node, [node])
 
@@ -359,3 +352,14 @@ def test_a_run_leaves_out_what_an_external_server_lacks(server, node, tmp_path):
     assert "the probe left out cas and put:if-version" in result.stdout
     assert all((request.key or request.query.get("prefix", "sb")).startswith("sb") for request in server.requests)
     assert all("probe" in request.key for request in server.requests if "If-Match" in request.headers)
+
+
+@pytest.mark.thorough
+def test_a_server_that_ignores_a_condition_has_a_violation(server, node, tmp_path):
+    server.intercept = lambda request: request.headers.__delitem__("If-None-Match")
+    (tmp_path / "store.py").write_text(ADAPTER)
+    options = f"--system store.py --cluster external --at {node.address} --i-own {node.host} --faults none --time 10"
+    command = [sys.executable, "-m", "splitbrain", "run", *options.split(), "--rate", "60", "--out", "results"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 1, result.stdout + result.stderr
+    assert "Condition ignored" in result.stdout
