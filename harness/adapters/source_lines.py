@@ -54,10 +54,21 @@ def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
     with tempfile.TemporaryFile() as file:
         faulthandler.dump_traceback(file)
         file.seek(0)
-        all_stacks = file.read().decode("unicode_escape", errors="replace")
-    stack = all_stacks.partition(f"0x{thread_id:016x} ")[2].partition("\n\n")[0]
-    frames = tuple((path, int(line), name) for path, line, name in reversed(FAULTHANDLER_FRAME.findall(stack)))
-    return _format_adapter_frame(frames, adapter_file)
+        stack = file.read().partition(b"0x%016x " % thread_id)[2].partition(b"\n\n")[0]
+    return _format_adapter_frame(_parse_stack(stack), adapter_file)
+
+
+def list_adapter_lines_of_threads(dump: bytes, adapter_file: Path) -> list[str]:
+    """Takes a dump of faulthandler. Threads that wait in the standard library, as for a socket, come last."""
+    stacks = [_parse_stack(stack) for stack in dump.split(b"\n\n")]
+    stacks = [frames for frames in stacks if any(Path(path).parent == adapter_file.parent for path, _, _ in frames)]
+    stacks.sort(key=lambda frames: Path(frames[-1][0]).parent == Path(tempfile.__file__).parent)
+    return list(dict.fromkeys(_format_adapter_frame(frames, adapter_file) for frames in stacks))
+
+
+def _parse_stack(stack: bytes) -> StackFrames:
+    frames = FAULTHANDLER_FRAME.findall(stack.decode("unicode_escape", errors="replace"))
+    return tuple((path, int(line), name) for path, line, name in reversed(frames))
 
 
 @lru_cache  # Cache the result, because the same stack trace recurs on every poll of a node that is down.

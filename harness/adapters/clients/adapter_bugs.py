@@ -7,25 +7,36 @@ stopped if an adapter keeps raising errors such as `NameError`, `TypeError` or `
 A single such error does not stop the run, because a failing store can cause one too. For example, the adapter may fail
 to parse the empty line that it reads from a closed connection.
 
+The *own failures* of a client process stop the run at once, since its clients can no longer test the store: it has run
+out of descriptors or threads, or the adapter has raised something that is no `Exception`, such as `SystemExit`.
+
 This module runs in the adapter's environment, so it uses only the standard library.
 """
 
 from __future__ import annotations
 
 import dis
-from collections.abc import Hashable
+import errno
+import os
+import threading
+from collections.abc import Hashable, Iterator
+from types import TracebackType
 
 PROGRAMMING_ERRORS = (
     AttributeError,
     ImportError,
     IndexError,
     KeyError,
+    MemoryError,
     NameError,
     NotImplementedError,
     RecursionError,
     TypeError,
     ZeroDivisionError,
 )
+# EADDRNOTAVAIL means that the client's ports are used up.
+SHORTAGE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EADDRNOTAVAIL})
+MAX_CAUSES = 20
 # An operation's error starts with this code if the adapter reported success although the store sent an HTTP error.
 IGNORED_HTTP_ERROR = "ignored-http-error"
 PERSISTENT_COUNT = 5
@@ -47,13 +58,42 @@ def is_programming_error(error: BaseException) -> bool:
     return isinstance(error, PROGRAMMING_ERRORS)
 
 
+def find_shortage(error: BaseException) -> BaseException | None:
+    """Returns the evidence that this process has run out of something, if that may have caused the error.
+
+    A store can report a shortage of its own in the same words, so no message counts, nor an error that code has raised.
+    """
+    for cause in _iter_causes(error):
+        is_shortage = isinstance(cause, OSError) and cause.errno in SHORTAGE_ERRNOS
+        if isinstance(cause, RuntimeError) and (innermost := _find_innermost_entry(cause)):
+            is_shortage = innermost.tb_frame.f_code is threading.Thread.start.__code__
+        if is_shortage and cause.__traceback__ and not _comes_from_raise_statement(cause):
+            return cause
+    try:
+        os.close(os.open("/", os.O_PATH))  # Native libraries have exceptions of their own.
+    except OSError as shortage:
+        return OSError(shortage.errno, shortage.strerror) if shortage.errno in SHORTAGE_ERRNOS else None
+    return None
+
+
+def _iter_causes(error: BaseException | None) -> Iterator[BaseException]:
+    for _ in range(MAX_CAUSES):  # The chain can be a cycle.
+        if error is None:
+            return
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+def _find_innermost_entry(error: BaseException) -> TracebackType | None:
+    entry = error.__traceback__
+    while entry is not None and entry.tb_next is not None:
+        entry = entry.tb_next
+    return entry
+
+
 def _comes_from_raise_statement(error: BaseException) -> bool:
-    traceback = error.__traceback__
-    if traceback is None:
-        return False
-    while traceback.tb_next is not None:
-        traceback = traceback.tb_next
-    return traceback.tb_frame.f_code.co_code[traceback.tb_lasti] == dis.opmap["RAISE_VARARGS"]
+    entry = _find_innermost_entry(error)
+    return entry is not None and entry.tb_frame.f_code.co_code[entry.tb_lasti] == dis.opmap["RAISE_VARARGS"]
 
 
 class PersistentErrorDetector:

@@ -4,7 +4,7 @@ The process talks to the harness over three kinds of channel:
 
 | channel | carries |
 |---|---|
-| standard input (a socket) | control messages: startup, calls such as `is_leader`, replies, changes of node state |
+| standard input (a socket) | control messages: startup, calls such as `is_leader`, replies, node states, heartbeats |
 | one pipe for each client | the operations that the client must run |
 | standard output | the results of those operations |
 
@@ -43,6 +43,7 @@ from splitbrain.harness.adapters.clients.framing import (
     read_frames,
     write_frame,
 )
+from splitbrain.harness.adapters.clients.heartbeats import Heartbeat, choose_limit_seconds, send_heartbeats
 from splitbrain.harness.adapters.clients.results import format_value
 from splitbrain.harness.adapters.clients.threads import (
     GRACE_SECONDS,
@@ -103,7 +104,8 @@ class WorkerPipe(msgspec.Struct, tag="pipe"):
 class ClientStart(msgspec.Struct, tag="start"):
     """The message that tells a client process to load the adapter and start its clients.
 
-    Before this message, the harness sends one `WorkerPipe` message for each client.
+    Before this message, the harness sends one `WorkerPipe` message for each client. This one passes a file for the
+    stacks of a frozen process.
     """
 
     choice: AdapterChoice
@@ -167,6 +169,12 @@ class ContractViolation(msgspec.Struct, tag="violation"):
     message: str
 
 
+class OwnFailure(msgspec.Struct, tag="failure"):
+    """A report that this process can no longer test the store (`adapter_bugs.py`)."""
+
+    error: str
+
+
 ControlMessage = WorkerPipe | ClientStart | AdapterCall | StartPolling
 
 
@@ -180,6 +188,7 @@ class ClientDaemon:
         control: socket.socket,
         request_pipes: Mapping[int, FileIO],
         output: FileIO,
+        dump_fd: int,
     ) -> None:
         self._system = system
         self._other_system = create_adapter_for_upgrade_test(system, start.other_build) if start.other_build else system
@@ -195,6 +204,7 @@ class ClientDaemon:
             on_completion=lambda completion: self._write_output(OperationDone(completion)),
             on_contract_violation=lambda message: self._write_output(ContractViolation(message)),
             prefix=start.prefix,
+            on_own_failure=lambda error: self.send_to_harness(OwnFailure(error)),
         )
         self._home_node = self._group.nodes_by_name[start.home]
         self._call_threads = CallThreads()
@@ -203,12 +213,14 @@ class ClientDaemon:
             worker: self._group.start_client(read_frames(pipe, OperationRequest))
             for worker, pipe in request_pipes.items()
         }
-        threading.Thread(
-            target=time_out_overdue_operations_and_calls, args=(clients, self._group, self._call_threads), daemon=True
-        ).start()
+        self._group.start_thread(
+            partial(time_out_overdue_operations_and_calls, clients, self._group, self._call_threads)
+        )
+        limit_seconds = choose_limit_seconds(system.recovery_timeout_seconds)
+        self._group.start_thread(partial(send_heartbeats, self.send_to_harness, limit_seconds, dump_fd))
 
-    def send_to_harness(self, message: AdapterReply | NodeState) -> None:
-        with self._control_lock:
+    def send_to_harness(self, message: AdapterReply | NodeState | Heartbeat | OwnFailure) -> None:
+        with self._control_lock, suppress(ConnectionError):  # The harness has gone, and this process is about to exit.
             self._control.sendall(encode_frame(message))
 
     def _write_output(self, message: OperationDone | ContractViolation) -> None:
@@ -222,7 +234,7 @@ class ClientDaemon:
             case AdapterCall():
                 self._start_call(request)
             case StartPolling():
-                threading.Thread(target=self._poll_leadership, daemon=True).start()
+                self._group.start_thread(self._poll_leadership)
 
     def _start_call(self, call: AdapterCall) -> None:
         overdue_at = time.monotonic() + call.timeout_seconds + GRACE_SECONDS
@@ -238,10 +250,16 @@ class ClientDaemon:
         except AdapterError as error:
             self.send_to_harness(AdapterReply(call.call_id, error=str(error)))
         except Exception as error:  # noqa: BLE001 - Any exception of the adapter is reported to the harness.
+            self._group.check_for_shortage(error)
             programming_error = self._group.log_programming_error(error, call.method)
             message = programming_error or format_error_with_location(error, self._adapter_file)
             reply = AdapterReply(call.call_id, error=message, is_programming_error=programming_error is not None)
             self.send_to_harness(reply)
+        except BaseException as error:  # noqa: BLE001 - such as SystemExit
+            self._group.report_own_failure(error)
+            self.send_to_harness(
+                AdapterReply(call.call_id, error=format_error_with_location(error, self._adapter_file))
+            )
 
     def _call_adapter_method(self, call: AdapterCall) -> Any:
         if is_custom_fault_method(call.method):
@@ -291,6 +309,7 @@ class ClientDaemon:
                 term = claim if claim is True else int(claim or 0)
                 is_serving, message = True, ""
             except Exception as error:  # noqa: BLE001 - Any exception means that the node is not serving.
+                self._group.check_for_shortage(error)
                 is_serving, term = False, 0
                 programming_error = self._group.log_programming_error(error, "is_leader")
                 message = programming_error or format_error_with_location(error, self._adapter_file)
@@ -361,7 +380,7 @@ def main() -> int:
             request_pipes[message.worker] = FileIO(fds.pop(0))
         elif isinstance(message, ClientStart):
             try:
-                daemon = ClientDaemon(message, load_adapter(message.choice), control, request_pipes, output)
+                daemon = ClientDaemon(message, load_adapter(message.choice), control, request_pipes, output, fds.pop(0))
             except AdapterError as error:
                 control.sendall(encode_frame(AdapterReply(START_CALL_ID, error=str(error))))
                 return 1

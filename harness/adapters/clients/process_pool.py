@@ -7,21 +7,26 @@ start.
 from __future__ import annotations
 
 import itertools
+import math
 import os
 import queue
 import re
+import select
 import signal
 import socket
+import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from io import FileIO
+from pathlib import Path
 from typing import Any, Protocol
 
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.framing import READ_BYTES, FrameDecoder, encode_frame, write_frame
+from splitbrain.harness.adapters.clients.heartbeats import INTERVAL_SECONDS, Heartbeat, describe_freeze
 from splitbrain.harness.adapters.clients.process import (
     START_CALL_ID,
     AdapterCall,
@@ -32,6 +37,7 @@ from splitbrain.harness.adapters.clients.process import (
     NodeLocation,
     NodeState,
     OperationDone,
+    OwnFailure,
     StartPolling,
     WorkerPipe,
 )
@@ -75,13 +81,15 @@ class ClientProcess:
     ) -> None:
         """Starts the process.
 
-        If the process dies before `close`, its pending operations will never complete. `on_error` is then called.
+        If the process dies, freezes or fails before `close`, `on_error` is called.
         """
         self.home = start.home
         self._on_node_state = on_node_state
         self._on_error = on_error
         self._has_exited = threading.Event()
         self._is_closed = False
+        self._adapter_file = Path(start.choice.file)
+        self._silence_limit_seconds = math.inf  # Loading the adapter has its own timeout.
         self._has_secrets = bool(list_known_secrets())
         self._call_ids = itertools.count(START_CALL_ID + 1)
         self._reply_queues: dict[int, queue.Queue[AdapterReply]] = {START_CALL_ID: queue.Queue()}
@@ -90,6 +98,7 @@ class ClientProcess:
         self._output_decoder = FrameDecoder(OperationDone | ContractViolation)
         self._control, child_control = socket.socketpair()
         self.output, child_output = _open_pipe()
+        self._stack_dumps = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the control socket
         try:
             with child_control, child_output:
                 child_fds = (child_control.fileno(), child_output.fileno())
@@ -101,8 +110,9 @@ class ClientProcess:
         except BaseException:
             self.close()
             self._control.close()
+            self._stack_dumps.close()
             raise
-        self.send_control_message(start)
+        self.send_control_message(start, [self._stack_dumps.fileno()])
         threading.Thread(target=self._read_control_socket, name=f"clients-{start.home}", daemon=True).start()
 
     def send_control_message(self, message: ControlMessage, fds: Sequence[int] = ()) -> None:
@@ -140,11 +150,15 @@ class ClientProcess:
         return bool(data)
 
     def _read_control_socket(self) -> None:
-        decoder = FrameDecoder(AdapterReply | NodeState)
-        with suppress(ConnectionResetError):  # The socket is reset if the process exits with unread messages.
-            while data := self._control.recv(READ_BYTES):
+        decoder = FrameDecoder(AdapterReply | NodeState | Heartbeat | OwnFailure)
+        with self._stack_dumps, suppress(ConnectionResetError):  # The process may exit with unread messages.
+            while data := self._await_control_data():
                 for message in decoder.feed(data):
-                    if isinstance(message, NodeState):
+                    if isinstance(message, Heartbeat):
+                        self._silence_limit_seconds = message.limit_seconds
+                    elif isinstance(message, OwnFailure):
+                        self._report_failure(f"has failed: {message.error}")
+                    elif isinstance(message, NodeState):
                         self._on_node_state(replace(message, error=mask_secrets(message.error)))
                     elif replies := self._reply_queues.get(message.call_id):
                         replies.put(message)
@@ -155,6 +169,22 @@ class ClientProcess:
             self._on_error(self._make_exit_error())
         for call_id, replies in list(self._reply_queues.items()):
             replies.put(AdapterReply(call_id, error=str(self._make_exit_error())))
+
+    def _await_control_data(self) -> bytes:
+        """Counts timeouts instead of reading a clock, so that a pause of the whole machine is no freeze."""
+        poller = select.poll()
+        poller.register(self._control, select.POLLIN)
+        silent_seconds = 0.0
+        while not poller.poll(1000 * INTERVAL_SECONDS):
+            silent_seconds += INTERVAL_SECONDS
+            if silent_seconds >= self._silence_limit_seconds:
+                self._report_failure(describe_freeze(silent_seconds, self._stack_dumps.fileno(), self._adapter_file))
+                break
+        return self._control.recv(READ_BYTES)
+
+    def _report_failure(self, predicate: str) -> None:
+        if not self._is_closed:
+            self._on_error(ClusterError(f"the process that runs the adapter for {self.home} {mask_secrets(predicate)}"))
 
     def _make_exit_error(self) -> ClusterError:
         status = describe_exit_status(self.process.wait(EXIT_TIMEOUT_SECONDS))
@@ -252,7 +282,7 @@ class ClientProcesses:
     ) -> None:
         """Starts one client process for each node.
 
-        `on_error` is called if a process dies before `close`, or if the adapter breaks the rules of the adapter API.
+        `on_error` is called if a process dies, freezes or fails before `close`, or if the adapter breaks its API.
 
         The harness's polling thread reads the results of operations from the processes, and calls `on_completion` for
         each. `watch_fd` is the function that registers a process's output pipe with that thread.

@@ -42,7 +42,7 @@ from splitbrain.harness.adapters.api import (
 from splitbrain.harness.adapters.bystanders import STORE_FULL_FIELD, is_full_store_error
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.client_program.session import ProgramFailedError, ProgramSession
-from splitbrain.harness.adapters.clients.adapter_bugs import IGNORED_HTTP_ERROR, is_programming_error
+from splitbrain.harness.adapters.clients.adapter_bugs import IGNORED_HTTP_ERROR, find_shortage, is_programming_error
 from splitbrain.harness.adapters.clients.call_pool import CallThreads
 from splitbrain.harness.adapters.clients.lease_calls import (
     build_lease_arguments,
@@ -73,6 +73,7 @@ from splitbrain.harness.adapters.protocol_clients.base import is_external_cluste
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import (
     find_adapter_line_of_thread,
+    format_error_with_location,
     locate_error,
     locate_method_definition,
 )
@@ -137,11 +138,13 @@ class ClientGroup:
         on_completion: Callable[[Completion], None],
         on_contract_violation: Callable[[str], None] = lambda _message: None,
         prefix: str = "",
+        on_own_failure: Callable[[str], None] = lambda _message: None,
     ) -> None:
         """Creates the state that all client threads of one node share. `home` is that node's name.
 
         `on_contract_violation` is called if the adapter breaks the rules of the adapter API, which invalidates the run.
-        `prefix` is prepended to every key and client name that is sent to the store.
+        `prefix` is prepended to every key and client name that is sent to the store. `on_own_failure` is called if this
+        process can no longer test the store (`adapter_bugs.py`).
         """
         self.system = system
         self.nodes = Nodes(nodes)
@@ -150,10 +153,12 @@ class ClientGroup:
         self.home = home
         self.on_completion = on_completion
         self.on_contract_violation = on_contract_violation
+        self._on_own_failure = on_own_failure
+        self._has_failed = False
         self.prefix = prefix
         self.has_own_connect = getattr(system.connect, "__func__", None) is not System.connect
         self.leader: str | None = None
-        self.watchers = WatcherGroup(system, self.nodes, home, prefix, self.await_result)
+        self.watchers = WatcherGroup(system, self.nodes, home, prefix, self.await_result, self.start_thread)
         self.resolve_node = lru_cache(ADDRESS_CACHE_SIZE)(self._find_node_by_address)
         self._adapter_file = Path(inspect.getfile(type(system)))
         self._unreachable_until = dict.fromkeys(self.nodes_by_name, 0.0)
@@ -174,6 +179,31 @@ class ClientGroup:
         client_class: type[AdapterClient] = getattr(self.system, "_client", AdapterClient)
         return client_class(self, requests)
 
+    def start_thread(self, target: Callable[[], object], name: str | None = None) -> None:
+        """Starts a thread that clients depend on, so that an exception which ends it is a failure of the process."""
+
+        def run() -> None:
+            try:
+                target()
+            except BaseException as error:  # noqa: BLE001 - This includes SystemExit, which `threading` would swallow.
+                self.report_own_failure(error)
+
+        threading.Thread(target=run, name=name, daemon=True).start()
+
+    def check_for_shortage(self, error: BaseException) -> None:
+        if not self._has_failed and (shortage := find_shortage(error)):
+            self.report_own_failure(shortage.with_traceback(error.__traceback__))
+
+    def report_own_failure(self, error: BaseException) -> None:
+        """Reports only the first, since the others follow from it."""
+        if not self._has_failed:
+            self._has_failed = True
+            with contextlib.suppress(Exception):  # Printing may need a descriptor.
+                traceback.print_exception(error)
+            self._on_own_failure(
+                format_error_with_location(error, self._adapter_file).encode(errors="replace").decode()
+            )
+
     def await_result(self, result: Any, timeout_seconds: float) -> Any:
         """Returns an adapter method's result. If the result is awaitable, first awaits it on a shared event loop."""
         if type(result) in NON_AWAITABLE_TYPES or not inspect.isawaitable(result):
@@ -183,7 +213,7 @@ class ClientGroup:
         with self._event_loop_lock:
             if self._event_loop is None:
                 self._event_loop = asyncio.new_event_loop()
-                threading.Thread(target=self._event_loop.run_forever, name="async", daemon=True).start()
+                self.start_thread(self._event_loop.run_forever, "async")
 
         async def await_with_timeout() -> Any:
             async with asyncio.timeout(timeout_seconds):
@@ -305,7 +335,7 @@ class AdapterClient:
         self._statement_log = StatementLog()
         self._thread_id = 0
         self._lock = threading.Lock()
-        threading.Thread(target=self._run_client_thread, name="client", daemon=True).start()
+        group.start_thread(self._run_client_thread, "client")
 
     def abandon_if_overdue(self, now: float) -> Completion | None:
         """Gives up on the current operation if it hangs past its deadline, and returns an "outcome unknown" result.
@@ -510,6 +540,7 @@ class AdapterClient:
         try:
             connection = self._get_connection(node) if group.has_own_connect else node
         except Exception as error:  # noqa: BLE001 - After any error in `connect`, no request has been sent.
+            group.check_for_shortage(error)
             redirect = _redirect_in_error(error) or _probe_standby(error, node)
             attempt = _refused_attempt(node_name, error, redirect, group.locate_failure(error, "connect"))
             return self._mark_programming_error(attempt, error, "connect"), redirect
@@ -520,6 +551,7 @@ class AdapterClient:
             group.on_contract_violation(f"{_describe_method(group.system, request)} {error}")
             return OperationAttempt(node_name, STATUS_REJECTED, "unreadable", body={}), None
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
+            group.check_for_shortage(error)
             attempt, redirect = self._attempt_from_error(request, node_name, error)
             return self._record_serving_node(attempt), redirect
         return self._record_serving_node(self._attempt_from_result(request, node_name, result, timeout_seconds)), None
@@ -551,6 +583,7 @@ class AdapterClient:
             group.on_contract_violation(f"{_describe_method(group.system, request)} {error}")
             return OperationAttempt(node.name, STATUS_REJECTED, "unreadable", body={})
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
+            group.check_for_shortage(error)
             # STATUS_NO_RESPONSE allows a retry, and STATUS_REJECTED prevents one. Prevent it if the operation waits for
             # the watch to reach a specific revision. A retry would have only a part of the timeout left, so a watch
             # that is merely slow could look stuck.
@@ -569,6 +602,7 @@ class AdapterClient:
         try:
             program.await_ready(node.client, deadline)
         except Exception as error:  # noqa: BLE001 - No request has been sent. The adapter's `arguments` may raise.
+            self._group.check_for_shortage(error)
             attempt = _refused_attempt(node.name, error, None, {})
             return self._mark_programming_error(attempt, error, "client"), None
         redirect = None

@@ -14,6 +14,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -154,13 +155,20 @@ class WatcherGroup:
     """All watches that are shared by the clients assigned to one node."""
 
     def __init__(
-        self, system: System, nodes: Sequence[Node], home: str, key_prefix: str, await_result: AwaitResult
+        self,
+        system: System,
+        nodes: Sequence[Node],
+        home: str,
+        key_prefix: str,
+        await_result: AwaitResult,
+        start_thread: Callable[[Callable[[], object], str], None],
     ) -> None:
         """Creates the group. `key_prefix` is this run's prefix for all keys. It is removed from the events' keys."""
         self._system = system
         self._nodes = nodes
         self._key_prefix = key_prefix
         self._await_result = await_result
+        self._start_thread = start_thread
         self._stream_names = (f"{home}#{number}" for number in itertools.count(1))
         self._names_lock = threading.Lock()
         self._watchers: dict[tuple[str, int], Watcher] = {}
@@ -196,8 +204,7 @@ class WatcherGroup:
         with self._names_lock:
             name = next(self._stream_names)
         stream = EventStream(name, node, start)
-        arguments = (self._system, self._nodes, prefix, self._await_result)
-        threading.Thread(target=stream.read_to_end, args=arguments, name="watch", daemon=True).start()
+        self._start_thread(partial(stream.read_to_end, self._system, self._nodes, prefix, self._await_result), "watch")
         return stream
 
     def _await_events(self, watcher: Watcher, stream: EventStream, until: int | None, deadline: float) -> None:

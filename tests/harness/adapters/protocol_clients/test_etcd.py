@@ -13,7 +13,8 @@ import pytest
 from splitbrain import protocols
 from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
 from splitbrain.harness.adapters.clients.statements import start_statement_log
-from splitbrain.harness.adapters.clients.watch_streams import WatcherGroup, WatchRequest
+from splitbrain.harness.adapters.clients.threads import ClientGroup
+from splitbrain.harness.adapters.clients.watch_streams import WatchRequest
 from splitbrain.harness.adapters.declarations.optional_attributes import (
     DeclarationError,
     read_maintenance_actions,
@@ -79,7 +80,7 @@ def test_the_kinds_of_a_stream_count_with_its_first_events():
             yield Progress(5)
 
     log = start_statement_log("")
-    watchers = WatcherGroup(Store(), NODES, "n1", "", lambda result, _seconds: result)
+    watchers = ClientGroup(Store(), NODES, "n1", print).watchers
     watchers.poll("k", WatchRequest(watcher=0, until=5), NODES[0])
     assert log.request_kinds == {"mine"}
 
