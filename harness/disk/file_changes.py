@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from splitbrain.harness.disk.crash_points import SYSCALL_SIGNATURES
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
+from splitbrain.harness.disk.extent_edits import EDIT_MODES, FALLOC_FL_KEEP_SIZE, NON_ALLOCATING_MODES, ExtentEdit
 from splitbrain.harness.disk.sparse_files import END_OF_FILE
 from splitbrain.harness.disk.synced_data import DurableState
 from splitbrain.harness.disk.synced_file_copy import DurableFile
@@ -147,12 +148,24 @@ class FileChanges:
             is_writable = status.st_mode & stat.S_IWUSR
         else:
             is_writable = read_descriptor(call.thread_id, call.arguments[0]).flags & os.O_ACCMODE
-        size = call.arguments[1]
+        if not is_writable:
+            return
         if call.name == "fallocate":
-            file.is_preallocated = True
-            _, mode, offset, length, *_ = call.arguments
-            size = offset + length
-            if mode & INT_MASK or size <= status.st_size:
-                return
-        if is_writable and size < END_OF_FILE:
-            file.record_resize(size, call.thread_id)
+            _record_allocation(file, status.st_size, call)
+        elif call.arguments[1] < END_OF_FILE:
+            file.record_resize(call.arguments[1], call.thread_id)
+
+
+def _record_allocation(file: DurableFile, file_size: int, call: SystemCall) -> None:
+    mode, offset, length = call.arguments[1] & INT_MASK, call.arguments[2], call.arguments[3]
+    if offset + length >= END_OF_FILE:
+        return
+    if mode & EDIT_MODES:
+        edit = ExtentEdit(mode, offset, length)
+        if not edit.is_accepted(file_size, file.copy_path.parent):
+            return
+        file.record_edit(edit, call.thread_id)
+    if not mode & NON_ALLOCATING_MODES:
+        file.is_preallocated = True
+        if offset + length > file_size and not mode & FALLOC_FL_KEEP_SIZE:
+            file.record_resize(offset + length, call.thread_id)

@@ -23,6 +23,7 @@ from splitbrain.harness.process.seccomp import (
     O_DSYNC,
     RWF_APPEND,
     RWF_DSYNC,
+    RWF_NOAPPEND,
     RWF_SYNC,
     SeccompListener,
     SystemCall,
@@ -87,7 +88,7 @@ def find_data_synced_by_syscall(listener: SeccompListener, call: SystemCall) -> 
                     yield from _effects_of_aio_request(call, memory_fd, iocb_pointer)
         case "fallocate" if _is_write_synchronous(call, call.arguments[0], 0):
             fd, _, offset, length, *_ = call.arguments
-            yield _effect_of_sync_write(call, fd, offset, length, RWF_SYNC)
+            yield _effect_of_sync_write(call, fd, offset, length, RWF_SYNC | RWF_NOAPPEND)
         case name if name in ALL_WRITE_SYSCALLS:
             yield from _effects_of_write_call(listener, call)
 
@@ -159,7 +160,7 @@ def _effect_of_sync_write(call: SystemCall, fd: int, offset: int | None, length:
     """Describes one synchronous write. Without an `offset`, it starts at the file position."""
     position, open_flags = read_descriptor(call.thread_id, fd)
     path = build_proc_fd_path(call, fd)
-    if open_flags & os.O_APPEND or rw_flags & RWF_APPEND:
+    if rw_flags & RWF_APPEND or (open_flags & os.O_APPEND and not rw_flags & RWF_NOAPPEND):
         start, end = Path(path).stat().st_size, END_OF_FILE
     else:
         start = position if offset is None else min(offset, END_OF_FILE)

@@ -12,12 +12,14 @@ from __future__ import annotations
 import math
 import os
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
 from splitbrain.harness.disk.disk_fault_interface import Ext4Safeguard
 from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
+from splitbrain.harness.disk.extent_edits import ExtentEdit
 from splitbrain.harness.disk.sparse_files import (
     BLOCK_BYTES,
     END_OF_FILE,
@@ -49,11 +51,16 @@ WRITEBACK_SECONDS = 35
 
 
 class Resize(NamedTuple):
-    """A change of a file's size by truncate(2), fallocate(2) or O_TRUNC."""
+    """A change that the journal makes durable: of a file's size by truncate(2), fallocate(2) or O_TRUNC, or an edit."""
 
-    size: int
+    size: int  # For an edit, up to here the file's blocks stay in their places.
     thread_id: int
     previous_state: tuple[int, int]  # the file's ctime and size, which stay the same if the call fails
+    edit: ExtentEdit | None = None
+
+    @property
+    def is_shift(self) -> bool:
+        return self.edit is not None and self.edit.is_shift
 
 
 class DurableFile:
@@ -80,7 +87,8 @@ class DurableFile:
         self._aio_ranges: set[tuple[int, int]] = set()
         self._committed_resizes: list[Resize] = []
         self._uncommitted_resizes: list[Resize] = []
-        self._pending_truncation: tuple[Resize, TruncationProbe] | None = None  # It has failed, or not run yet.
+        # A truncation or a shift that has failed, or not run yet.
+        self._pending_resize: tuple[Resize, TruncationProbe] | None = None
         self._copied_mtime_ns: int | None = None
         self._is_copy_exact = False  # The copy was made at a sync, and not later.
         self._next_copy_time = -math.inf
@@ -117,13 +125,18 @@ class DurableFile:
         Raises `OSError` if the copy fails.
         """
         start_time = time.monotonic()
+        may_shift = self._has_pending_shift or any(resize.is_shift for resize in self._uncommitted_resizes)
+        state = self._read_state()
+        self._confirm_pending_resize()
         self._copied_mtime_ns = os.fstat(self.fd).st_mtime_ns
         copy_sparse_file(self.fd, self.copy_path)
-        self.has_deferred_sync = False
+        # A shift that another thread has made meanwhile may be in only a part of the copy.
+        self.has_deferred_sync = may_shift and self._read_state() != state
         self.replaces_old_content = False
         self._is_copy_exact = False
         self._committed_resizes.clear()
-        self._confirm_truncation()
+        if not self._has_pending_shift:
+            self._confirm_pending_resize()
         self._uncommitted_resizes.clear()
         interval_seconds = max(MIN_COPY_INTERVAL_SECONDS, (time.monotonic() - start_time) / MAX_COPY_TIME_FRACTION)
         allowance_start_time = min(start_time, max(self._next_copy_time, start_time - COPY_BURST_SECONDS))
@@ -146,7 +159,7 @@ class DurableFile:
 
     def is_plain_overwrite(self, start: int, end: int) -> bool:
         """Returns whether a range can be synced without a change to the file's size or extents on the disk."""
-        self._confirm_truncation()
+        self._confirm_pending_resize()
         # Preallocated extents change when they are first written to, but SEEK_DATA does not reliably show that.
         if self.has_deferred_sync or not self._is_copy_exact or self._uncommitted_resizes or self.is_preallocated:
             return False
@@ -189,29 +202,60 @@ class DurableFile:
 
     def record_resize(self, size: int, thread_id: int) -> None:
         """Records that a thread is about to set the file's size."""
-        self._confirm_truncation()
+        self._confirm_pending_resize()
         status = os.fstat(self.fd)
         resize = Resize(size, thread_id, (status.st_ctime_ns, status.st_size))
         if size < status.st_size:
-            self._pending_truncation = resize, TruncationProbe(self.fd, status.st_size, size)
+            self._give_up_pending_resize()
+            self._pending_resize = resize, TruncationProbe(self.fd, status.st_size, size)
         elif size > status.st_size or self.has_unsynced_writes:
             self._uncommitted_resizes.append(resize)
 
-    def _confirm_truncation(self) -> None:
-        if self._pending_truncation:
-            resize, probe = self._pending_truncation
+    def record_edit(self, edit: ExtentEdit, thread_id: int) -> None:
+        """Records that a thread is about to make an edit that the file system accepts."""
+        self._confirm_pending_resize()
+        state = self._read_state()
+        if not edit.is_shift:
+            self._uncommitted_resizes.append(Resize(END_OF_FILE, thread_id, state, edit))
+            return
+        self._give_up_pending_resize()
+        self._sync_running_writes()  # Afterwards, their data is at other offsets.
+        # A signal can restart the call, and unlike zeroing, a shift must not be repeated. The probe sees it, since it
+        # discards the pages that it moves.
+        self._pending_resize = Resize(edit.offset, thread_id, state, edit), TruncationProbe(self.fd, state[1], 0)
+
+    def _read_state(self) -> tuple[int, int]:
+        status = os.fstat(self.fd)
+        return status.st_ctime_ns, status.st_size
+
+    @property
+    def _has_pending_shift(self) -> bool:
+        return self._pending_resize is not None and self._pending_resize[0].is_shift
+
+    def _give_up_pending_resize(self) -> None:
+        """Not every file system shows a shift to the probe. So after one that was not seen, the whole file is kept."""
+        if self._has_pending_shift:
+            self.update_copy()
+        self._pending_resize = None
+
+    def _confirm_pending_resize(self) -> None:
+        if self._pending_resize:
+            resize, probe = self._pending_resize
             if probe.has_truncated():
                 self._uncommitted_resizes.append(resize)
-                self._pending_truncation = None
+                self._pending_resize = None
+
+    def _sync_running_writes(self) -> None:
+        for byte_range in (*self._running_writes.values(), *self._aio_ranges):
+            self.record_range_sync(*byte_range)
 
     def commit_resizes(self) -> None:
         """Makes the recorded sizes durable, but not the data that was written in between."""
-        self._confirm_truncation()
+        self._confirm_pending_resize()
         if self._uncommitted_resizes:
-            status = os.fstat(self.fd)
-            state = status.st_ctime_ns, status.st_size
+            state = self._read_state()
             self._committed_resizes += [
-                resize for resize in self._uncommitted_resizes if resize.previous_state != state
+                resize for resize in self._uncommitted_resizes if resize.edit or resize.previous_state != state
             ]
             self._uncommitted_resizes.clear()
 
@@ -220,9 +264,9 @@ class DurableFile:
 
         The new content still counts as unsynced.
         """
-        self._confirm_truncation()
+        self._confirm_pending_resize()
         resizes = self._uncommitted_resizes or self._committed_resizes
-        if not resizes or resizes[-1].size or not os.fstat(self.fd).st_size:
+        if not resizes or resizes[-1].size or resizes[-1].edit or not os.fstat(self.fd).st_size:
             return
         if not any(iter_flags_of_writers(resizes[-1].thread_id, self.inode)):
             self.replaces_old_content = True
@@ -233,7 +277,9 @@ class DurableFile:
         earlier_sizes = [resize.previous_state[1] for resize in self._committed_resizes + self._uncommitted_resizes]
         largest_size = max([os.fstat(self.fd).st_size, *earlier_sizes])
         for resize in self._committed_resizes:
-            if resize.size <= largest_size:  # Otherwise the call has failed, as with ENOSPC.
+            if resize.edit:
+                resize.edit.apply(copy_fd)
+            elif resize.size <= largest_size:  # Otherwise the call has failed, as with ENOSPC.
                 os.ftruncate(copy_fd, resize.size)
         self._committed_resizes.clear()
 
@@ -256,11 +302,11 @@ class DurableFile:
         Afterwards, the backup holds the data that survives. That always includes synced data and synchronous writes. If
         `rng` is given, it also includes a random part of the unsynced data.
         """
-        self._confirm_truncation()
+        self._confirm_pending_resize()
+        self._give_up_pending_resize()
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
-        for byte_range in (*self._running_writes.values(), *self._aio_ranges):
-            self.record_range_sync(*byte_range)
+        self._sync_running_writes()
         with open_or_create_file(self.copy_path) as copy_fd:
             self._apply_resizes(copy_fd)
             synced_size = os.fstat(copy_fd).st_size
@@ -269,7 +315,8 @@ class DurableFile:
                 # The file keeps its old size and blocks. What was written behind a truncation is in other blocks.
                 common_size = min(synced_size, current_size, *(resize.size for resize in self._uncommitted_resizes))
                 lost_blocks = sum(1 for _ in iter_data_block_offsets(self.fd, common_size, current_size))
-                return max(1, lost_blocks) + self._copy_surviving_overwrites(copy_fd, common_size, rng)
+                edits = [resize.edit for resize in self._uncommitted_resizes if resize.edit]
+                return max(1, lost_blocks) + self._copy_surviving_overwrites(copy_fd, common_size, rng, edits)
             lost_blocks = self._copy_surviving_overwrites(copy_fd, min(synced_size, current_size), rng)
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng, torn_bytes)
@@ -284,7 +331,9 @@ class DurableFile:
                     lost_blocks += 1
         return lost_blocks
 
-    def _copy_surviving_overwrites(self, copy_fd: int, common_size: int, rng: Random | None) -> int:
+    def _copy_surviving_overwrites(
+        self, copy_fd: int, common_size: int, rng: Random | None, lost_edits: Sequence[ExtentEdit] = ()
+    ) -> int:
         """Decides for each block that was overwritten since the last sync whether its new content survives a power cut.
 
         Surviving blocks are written to `copy_fd`. Returns the number of blocks that keep their old content.
@@ -295,7 +344,9 @@ class DurableFile:
             current_data = os.pread(self.fd, length, offset)
             if current_data == os.pread(copy_fd, length, offset):
                 continue
-            if _does_change_survive(rng):
+            # The blocks that a lost edit has replaced are back, whatever was written to the new ones.
+            is_replaced = any(edit.offset <= offset and offset + length <= edit.end for edit in lost_edits)
+            if not is_replaced and _does_change_survive(rng):
                 os.pwrite(copy_fd, current_data, offset)
             else:
                 lost_blocks += 1

@@ -21,6 +21,7 @@ from splitbrain.harness.disk.aio_completions import AioCompletions, read_aio_wri
 from splitbrain.harness.disk.crash_points import CrashPointNamer
 from splitbrain.harness.disk.disk_fault_interface import WriteCounts
 from splitbrain.harness.disk.durable_directory_entries import Inode, inode_from_stat_result
+from splitbrain.harness.disk.extent_edits import FALLOC_FL_COLLAPSE_RANGE, FALLOC_FL_PUNCH_HOLE
 from splitbrain.harness.disk.sync_syscalls import IOVEC, UIO_MAXIOV
 from splitbrain.harness.disk.syscall_arguments import (
     borrow_descriptor,
@@ -32,7 +33,6 @@ from splitbrain.harness.process.seccomp import ALL_WRITE_SYSCALLS, WRITE_SYSCALL
 
 BLOCK_BYTES = 4096
 FILLING_SECONDS = 0.3  # how long the disk waits for a write that can be cut short
-FALLOC_FL_PUNCH_HOLE, FALLOC_FL_COLLAPSE_RANGE = 2, 8
 # Before Linux 5.19, a signal can restart a call after the daemon has written its first part.
 CAN_CUT_WRITES = tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= (5, 19)
 

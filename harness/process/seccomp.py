@@ -32,6 +32,7 @@ MS_SYNC = 4
 RWF_DSYNC = 2
 RWF_SYNC = 4
 RWF_APPEND = 16
+RWF_NOAPPEND = 32
 OPEN_FOR_WRITING_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 # These opcodes of classic BPF are from linux/bpf_common.h.

@@ -5,15 +5,18 @@ For ext4, a power cut is a copy of a mounted loop device's image. Mounting the c
 
 from __future__ import annotations
 
+import errno
 import json
 import mmap
 import os
+import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -186,3 +189,66 @@ def test_model_keeps_what_was_synced_and_shows_each_loss_of_ext4(tmp_path: Path,
     print(f"{len(excused)} of {len(numbers)} sequences differ as documented: {excused}")
     assert not unexplained
     assert len(excused) <= 1 + MAX_EXCUSED_SHARE * len(numbers)
+
+
+# The file `a` has the three synced blocks A, B and C. A dot is a block of zeros.
+WRITE_BLOCKS = [("open", 0, "a", ""), *(("write", 0, "pwrite", 4 * n, 4, ord("A") + n) for n in range(3)), ("fsync", 0)]
+COMMIT = [("open", 1, "b", "O_APPEND"), ("write", 1, "writev", 0, 1, 9), ("fsync", 1)]
+
+
+def edit_blocks(modes: str, start: int, count: int, error: int = 0) -> tuple[Any, ...]:
+    return "fallocate", 0, modes, round(4 * start), 4 * count, error
+
+
+def write_block(index: int, method: str = "pwrite", handle: int = 0) -> tuple[Any, ...]:
+    return "write", handle, method, 4 * index, 4, ord("X")
+
+
+PUNCH, COLLAPSE = edit_blocks("PUNCH_HOLE KEEP_SIZE", 0, 2), edit_blocks("COLLAPSE_RANGE", 0, 1)
+# The calls, and all that a cut can leave.
+BLOCKS_AFTER_CALLS = {
+    "punch": ([PUNCH], "ABC ..C"),
+    "committed punch": ([PUNCH, *COMMIT], "..C"),
+    "write into a hole": ([PUNCH, write_block(0)], "ABC ..C X.C"),
+    "zero": ([edit_blocks("ZERO_RANGE", 1, 3)], "ABC A..."),
+    "committed zero": ([edit_blocks("ZERO_RANGE", 1, 3), *COMMIT], "A..."),
+    "zero within the size": ([edit_blocks("ZERO_RANGE KEEP_SIZE", 1, 3), *COMMIT], "A.."),
+    "reserve": ([edit_blocks("KEEP_SIZE", 0, 5), *COMMIT], "ABC"),
+    "collapse": ([COLLAPSE], "ABC BC"),
+    "two collapses": ([COLLAPSE, COLLAPSE, *COMMIT], "C"),
+    "write after a committed collapse": ([COLLAPSE, write_block(0), *COMMIT], "BC XC"),
+    "synchronous append after a collapse": ([COLLAPSE, write_block(2, "RWF_DSYNC")], "BCX"),
+    "insert": ([edit_blocks("INSERT_RANGE", 1, 1)], "ABC A.BC"),
+    "committed insert": ([edit_blocks("INSERT_RANGE", 1, 1), *COMMIT], "A.BC"),
+    "rejected punch": ([edit_blocks("PUNCH_HOLE", 0, 1, errno.EOPNOTSUPP), write_block(2), *COMMIT], "ABC ABX"),
+    "rejected collapse": ([edit_blocks("COLLAPSE_RANGE", 0.25, 1, errno.EINVAL), write_block(2), *COMMIT], "ABC ABX"),
+}
+
+
+def list_blocks(files: Files) -> str:
+    return files["a"].content[:: 4 * CELL_BYTES].replace(b"\0", b".").decode()
+
+
+def compare_blocks(folder: Path, cases: dict[str, tuple[list[tuple[Any, ...]], str]]) -> None:
+    on_ext4, in_model = {}, {}
+    with ExitStack() as stack:
+        ext4, model = Ext4(folder, stack), Model(folder / "model", stack, sees_writes=False)
+        for name, (calls, _) in cases.items():
+            sequence = SimpleNamespace(calls=[*WRITE_BLOCKS, *calls], find_illegal_paths=lambda _: [])
+            on_ext4[name] = list_blocks(ext4.run_and_cut_power(sequence)[1])
+            in_model[name] = {list_blocks(model.run_and_cut_power(sequence, seed)) for seed in range(12)}
+    assert in_model == {name: set(states.split()) for name, (_, states) in cases.items()}
+    assert {name: state for name, state in on_ext4.items() if state not in in_model[name]} == {}
+
+
+@pytest.mark.slow
+def test_each_mode_of_fallocate_survives_as_a_whole_with_the_journal(tmp_path: Path) -> None:
+    if subprocess.check_output(["stat", "--file-system", "--format=%t", tmp_path], text=True).strip() != "ef53":
+        pytest.skip("only ext4 is known to have every mode")
+    compare_blocks(tmp_path, BLOCKS_AFTER_CALLS)
+
+
+@pytest.mark.skipif(tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) < (6, 9), reason="needs RWF_NOAPPEND")
+def test_synchronous_write_that_does_not_append_survives(tmp_path: Path) -> None:
+    calls = [("open", 1, "a", "O_APPEND"), write_block(0, "RWF_DSYNC RWF_NOAPPEND", handle=1)]
+    compare_blocks(tmp_path, {"overwrite": (calls, "XBC")})

@@ -51,6 +51,14 @@ class File:
         self.mtime = None
         self.allowed_mtimes.add(None)
 
+    def shift_cells(self, start: int, distance: int) -> None:
+        """Inserts zeros at `start`, or with a negative distance removes cells there."""
+        rest = start - min(distance, 0)
+        self.cells[start:] = [0] * distance + self.cells[rest:]
+        moved = [{0, None}] * distance + self.allowed_cells[rest:] + [{None}] * MAX_CELLS
+        self.allowed_cells[start:] = map(set.union, self.allowed_cells[start:], moved)
+        self.change_cells(len(self.cells))
+
     def sync_cells(self, start: int = 0, count: int = MAX_CELLS) -> None:
         for index in range(start, start + count):
             self.allowed_cells[index] = {self.cell_at(index)}
@@ -78,7 +86,7 @@ class CallSequence:
         self._handles: dict[int, tuple[File, str]] = {}
         # Each sequence has its own mix of calls, so that rare ones meet.
         optional_steps = (self._close, self._msync, self._fsync, self._fdatasync, self._sync_directory, self._resize)
-        optional_steps += (self._set_attribute, self._link, self._rename, self._unlink)
+        optional_steps += (self._set_attribute, self._link, self._rename, self._unlink, self._fallocate)
         steps = [self._write] * 3 + rng.sample(optional_steps, rng.randint(2, 7))
         length = rng.randint(4, 24)
         while len(self.calls) < length:
@@ -185,6 +193,29 @@ class CallSequence:
         file.is_preallocated |= name == "allocate"
         file.was_emptied |= size == 0
         self.calls.append((name, handle, size))
+
+    def _fallocate(self, handle: int, file: File) -> None:
+        size = len(file.cells)
+        zeroing_modes = ("PUNCH_HOLE KEEP_SIZE", "ZERO_RANGE KEEP_SIZE", "ZERO_RANGE")
+        modes = self._rng.choice((*zeroing_modes, "KEEP_SIZE", "COLLAPSE_RANGE", "INSERT_RANGE"))
+        start, count = self._rng.randrange(size + 1), self._rng.randint(1, 8)
+        if modes in {"COLLAPSE_RANGE", "INSERT_RANGE"}:
+            start, count = start - start % CELLS_PER_BLOCK, count + -count % CELLS_PER_BLOCK
+            distance = count if modes == "INSERT_RANGE" else -count
+            if start >= min(size, size + distance) or size + distance > MAX_CELLS:
+                return
+            if any(len(allowed) > 1 for allowed in file.allowed_cells[start:]):
+                self.differences.add("unsynced data behind a shift")
+            file.shift_cells(start, distance)
+        elif start + count > MAX_CELLS:
+            return
+        elif modes in zeroing_modes:
+            end = start + count if modes == "ZERO_RANGE" else min(size, start + count)
+            file.change_cells(max(size, end), start, (0,) * (end - start))
+        else:
+            file.change_cells(size)
+        file.is_preallocated |= modes == "KEEP_SIZE" or "ZERO_RANGE" in modes
+        self.calls.append(("fallocate", handle, modes, start, count))
 
     def _set_attribute(self, handle: int, file: File) -> None:
         if self._rng.random() < 0.6:

@@ -14,7 +14,8 @@ from pathlib import Path
 
 CELL_BYTES = 1024
 XATTR = "user.version"
-RWF_DSYNC = 2
+RWF_FLAGS = {"RWF_DSYNC": 2, "RWF_DSYNC RWF_NOAPPEND": 2 | 32}
+FALLOCATE_MODES = {"KEEP_SIZE": 1, "PUNCH_HOLE": 2, "COLLAPSE_RANGE": 8, "ZERO_RANGE": 16, "INSERT_RANGE": 32}
 
 
 class FileCalls:
@@ -36,13 +37,13 @@ class FileCalls:
 
     def write(self, handle: int, method: str, start: int, count: int, value: int) -> None:
         fd, offset, data = self._fds[handle], start * CELL_BYTES, bytes([value]) * count * CELL_BYTES
-        os.lseek(fd, 0 if method in {"pwrite", "RWF_DSYNC"} else offset, os.SEEK_SET)
+        os.lseek(fd, 0 if method in {"pwrite", *RWF_FLAGS} else offset, os.SEEK_SET)
         match method:
             case "pwrite":
                 os.pwrite(fd, data, offset)
-            case "RWF_DSYNC":
+            case "RWF_DSYNC" | "RWF_DSYNC RWF_NOAPPEND":
                 vector = (ctypes.c_char_p * 2)(data, len(data))  # conda's Python lacks pwritev2.
-                assert ctypes.CDLL(None).pwritev2(fd, vector, 1, ctypes.c_long(offset), RWF_DSYNC) == len(data)
+                assert ctypes.CDLL(None).pwritev2(fd, vector, 1, ctypes.c_long(offset), RWF_FLAGS[method]) == len(data)
             case "writev":
                 os.writev(fd, [data[:1], data[1:]])
             case "dup":
@@ -72,6 +73,12 @@ class FileCalls:
 
     def allocate(self, handle: int, size: int) -> None:
         os.posix_fallocate(self._fds[handle], 0, size * CELL_BYTES)
+
+    def fallocate(self, handle: int, modes: str, start: int, count: int, error: int = 0) -> None:
+        mode = sum(FALLOCATE_MODES[name] for name in modes.split())
+        offset, length = ctypes.c_long(start * CELL_BYTES), ctypes.c_long(count * CELL_BYTES)
+        has_failed = ctypes.CDLL(None, use_errno=True).fallocate(self._fds[handle], mode, offset, length)
+        assert (ctypes.get_errno() if has_failed else 0) == error
 
     def set_xattr(self, handle: int, value: int) -> None:
         os.setxattr(self._fds[handle], XATTR, bytes([value]))
