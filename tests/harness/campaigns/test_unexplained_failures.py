@@ -32,7 +32,7 @@ STALE, UNDECIDED = fake.STALE_FOLLOWER_READ, fake.INCONCLUSIVE_CHECK
 HUNG = Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "start", evidence="n2 did not come back")
 PROVEN_HUNG = replace(HUNG, outcome=Outcome.VIOLATION)
 NO_START = Finding(Outcome.INFRASTRUCTURE, Check.EXIT, part="bad magic/in open", evidence="n1 exited at its start")
-IDLE = Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="updates", evidence="too few")
+IDLE = Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="updates", evidence="too few", is_about_depth=True)
 
 
 def run_night(folder, *findings_by_run, runs=20, matrix=None, faults_by_run=(), **fields):
