@@ -26,6 +26,7 @@ class Check(StrEnum):
     ASSERTION = "assertion"  # A node exited because one of its own assertions failed.
     EXIT = "exit"  # A node exited although no fault had killed it.
     LOG = "log"  # A node logged a panic, a sanitizer report or a similar error.
+    PROPERTY = "property"  # A node broke a property that it asserts with the Antithesis SDK.
     REPLICAS = "replicas"  # The nodes' copies of the data stayed different after all faults had healed.
     LIVENESS = "liveness"  # The healed cluster did not elect a leader, commit, converge or serve reads in time.
     # A node does not serve requests, but the run cannot prove that this is a bug in the store.

@@ -10,8 +10,8 @@ excuses. One that cannot run says why. Only the review (`review/verdict.py`) low
 and it keeps the rule and the evidence. These are its principles:
 
 1. **A wrong result is a violation,** whatever else has happened: no fault or shortage permits one. That covers the
-   history (`history_findings.py`), Raft's invariants (`raft/`), and replicas that stay different, which the loop
-   compares.
+   history (`history_findings.py`), Raft's invariants (`raft/`), the store's own properties (`broken_properties.py`),
+   and replicas that stay different, which the loop compares.
 2. **What worked must work again** (`liveness.py`, `late_recoveries.py`), for each node, key and kind of operation
    (`service.py`). The store's time counts from each restart or heal, while no other fault is in force, since a store
    may wait for its peers. An open port shows nothing either way. The measure is the store's own earlier share of
@@ -50,6 +50,7 @@ from msgspec.structs import replace
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
+from splitbrain.harness.analysis.broken_properties import check_properties
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
@@ -159,7 +160,8 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         criteria += resources.criteria
     anomalies, durability = _history_findings_by_time(log, verdicts), evaluate_durability_criteria(log)
 
-    review = review_run(log, Detections(slumps.service, anomalies, check_logs(log), outages, criteria, durability))
+    found = Detections(slumps.service, anomalies, check_logs(log), outages, criteria, durability, check_properties(log))
+    review = review_run(log, found)
     findings = review.findings or [_pass_finding(log, reread_count)]
     outcome = worst_outcome(finding.outcome for finding in findings)
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.

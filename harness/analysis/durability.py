@@ -33,7 +33,7 @@ CRITERION_NAME = "a test of durability"
 ADVICE_MOVE_DATA = "keep the store's data in `node.data`, or in a volume of its container"
 NEEDS_IO_URING = "the store started only with io_uring, whose writes Splitbrain cannot see"
 IO_URING_ERROR = re.compile(r"io.?uring|ENOSYS|function not implemented", re.IGNORECASE)
-CHECKS_OF_ONE_NODE = frozenset({Check.EXIT, Check.LOG, Check.UNRESPONSIVE_NODE})
+CHECKS_OF_ONE_NODE = frozenset({Check.EXIT, Check.LOG, Check.PROPERTY, Check.UNRESPONSIVE_NODE})
 SAFEGUARD_DESCRIPTIONS = {
     Ext4Safeguard.REPLACED: "replaced without a sync; ext4 starts to flush such a file at once (auto_da_alloc)",
     Ext4Safeguard.DIRECT_IO: "opened with O_DIRECT and not synced; only a disk's volatile cache loses such overwrites",

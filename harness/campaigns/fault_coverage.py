@@ -15,6 +15,7 @@ from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
+from splitbrain.harness.reports.coverage.properties import PropertyCoverage, summarize_properties
 from splitbrain.harness.reports.coverage.role_table import RoleTable, tabulate_fault_counts_by_node_role
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
@@ -41,6 +42,15 @@ def tabulate_node_fault_coverage_by_store(results: CampaignResults) -> dict[str,
         store: table
         for store, runs in _group_runs_by_store(results, lambda run: bool(run.roles)).items()
         if (table := tabulate_fault_counts_by_node_role(runs[-1].roles, count_faults_in_conclusive_runs(runs)))
+    }
+
+
+def sum_property_coverage_by_store(results: CampaignResults) -> dict[str, PropertyCoverage]:
+    """Leaves out the stores that assert no properties."""
+    return {
+        store: coverage
+        for store, runs in _group_runs_by_store(results, lambda run: bool(run.properties_so_far)).items()
+        if (coverage := summarize_properties(run.properties_so_far for run in runs))
     }
 
 

@@ -290,6 +290,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
             disk_socket_folder=spec.disk_socket_folder,
             stop_signal=options.stop_signal,
             stack_path=program.stack_file.path if program.stack_file else None,
+            sdk_output=program.sdk_output,
         )
     host_options = {**options.host, "binds": {**options.host.get("binds", {}), **launch.binds}}
     host_config = api.create_host_config(

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers.container_launch import SDK_OUTPUT_VARIABLE
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from splitbrain.harness.net.network_fault_interface import ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import NodeProgram
@@ -70,6 +71,9 @@ class ProcessNodeRuntime:
         command = wrap_in_seccomp_launcher(program.command) if self._disks else program.command
         if program.stack_file:
             command = (node_init_process.STACK_FILE_OPTION, str(program.stack_file.path), *command)
+        environment = dict(program.environment)
+        if program.sdk_output:
+            environment[SDK_OUTPUT_VARIABLE] = str(program.sdk_output)
         try:
             data_folder.mkdir(parents=True, exist_ok=True)
             write_command(program.folder, program.command)
@@ -82,7 +86,7 @@ class ProcessNodeRuntime:
                 self._process = self._starter.start(
                     program.address,
                     (sys.executable, "-I", "-S", node_init_process.__file__, *command),
-                    program.environment,
+                    environment,
                     data_folder,
                     (stdin.fileno(), stdout.fileno(), stderr.fileno()),
                 )

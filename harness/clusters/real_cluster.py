@@ -31,6 +31,7 @@ from splitbrain.harness.cluster import (
     StartupError,
     UnsupportedFault,
 )
+from splitbrain.harness.clusters.assertion_collector import AssertionCollector
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
@@ -152,7 +153,9 @@ class RealCluster:
         # order. The store's nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
         self.tracer = backend.tracer = Tracer(backend.folder / "network.log", reports.report_error)
-        self._crash_stacks = CrashStacks(is_on_by_default=backend.starts_nodes and adapter.name != BUILTIN)
+        self._starts_foreign_nodes = backend.starts_nodes and adapter.name != BUILTIN
+        self._crash_stacks = CrashStacks(is_on_by_default=self._starts_foreign_nodes)
+        self._assertions = AssertionCollector(reports.now, reports.report_error)
         first_start = first_start or FirstStart()
         try:
             backend.set_up_infrastructure(len(node_ids))
@@ -279,7 +282,11 @@ class RealCluster:
             first_start.inspect_program(program)
             program = self.backend.wrap_program(program)
             stack_file = self._crash_stacks.create_file(program)
-            runtime = self.backend.create_runtime(msgspec.structs.replace(program, stack_file=stack_file))
+            if self._starts_foreign_nodes:
+                self._assertions.add_node(program)
+            sdk_output = self._assertions.get_output_path(name)
+            program = msgspec.structs.replace(program, stack_file=stack_file, sdk_output=sdk_output)
+            runtime = self.backend.create_runtime(program)
             before_start = partial(self._prepare_node_start, name)
             self.nodes[name] = ClusterNode(
                 name, program.address, program.folder, runtime, before_start, self._report_allowed_exit, stack_file
@@ -346,7 +353,8 @@ class RealCluster:
         Raises `ClusterError` if the adapter cannot provide the command line or the environment.
         """
         program = self.backend.wrap_program(self._request_program_from_adapter(node, variant))
-        return msgspec.structs.replace(program, stack_file=self.nodes[node].stack_file)
+        sdk_output = self._assertions.get_output_path(node)
+        return msgspec.structs.replace(program, stack_file=self.nodes[node].stack_file, sdk_output=sdk_output)
 
     def _request_program_from_adapter(self, node: str, variant: str) -> NodeProgram:
         """Requests a node's command line and environment from the adapter.
@@ -393,6 +401,7 @@ class RealCluster:
             node = self.nodes[name]
             node.runtime.set_program(self.build_program(name, node.program_variant))
         self._nodes_with_fresh_command.discard(name)
+        self._assertions.prepare_start(name)
         self._node_starting.set()
 
     def await_all_serving(self) -> None:
@@ -639,6 +648,7 @@ class RealCluster:
             yield "reading the last crashes", partial(self._report_shutdown_crashes, running, since)
         yield from self.backend.teardown_steps()
         yield "stopping the tracer", self.tracer.close
+        yield "reading the last assertions", self._assertions.close
         yield "removing the stack files", self._crash_stacks.close
         yield "masking secrets", partial(mask_cluster_output, self.backend.folder)
 

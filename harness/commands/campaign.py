@@ -26,6 +26,7 @@ from splitbrain.harness.campaigns.executors.local_process_pool import WorkerPool
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
+    sum_property_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
@@ -50,6 +51,7 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.coverage.properties import format_property_lines
 from splitbrain.harness.reports.coverage.summary import describe_avoidance, format_fault_coverage_headline
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
@@ -222,10 +224,12 @@ def _print_campaign_summary(
         print_lines_with_label("bisected", *_describe_bisection(bisection, groups))
     print_lines_with_label("not run", *report.not_run)
     coverage_maps = sum_fault_coverage_by_store(report.results)
+    properties = sum_property_coverage_by_store(report.results)
     print_lines_with_label(
         "coverage",
         *(f"{store}: {format_fault_coverage_headline(coverage)}" for store, coverage in coverage_maps.items()),
         *(f"{store}: {line}" for store, coverage in coverage_maps.items() for line in describe_avoidance(coverage)),
+        *(f"{store}: {line}" for store, coverage in properties.items() for line in format_property_lines(coverage)),
     )
     print_lines_with_label("service", *describe_pauses(report))
     caveats = [f"{store}: {line}" for store, lines in summarize_caveats_by_store(report).items() for line in lines]

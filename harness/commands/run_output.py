@@ -25,6 +25,7 @@ from splitbrain.harness.diagnosis.findings import (
     sort_root_causes_first,
 )
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.coverage.properties import format_property_lines, summarize_properties
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
 from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.overview.summary import Overview, build_overview
@@ -109,6 +110,13 @@ def _print_statistics(record: RunResult, *, with_coverage: bool, with_limits: bo
     print_client_errors(record.client_errors, record.outcome)
     if record.coverage and with_coverage:
         print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
+    if with_coverage:
+        print_property_coverage([record])
+
+
+def print_property_coverage(records: Sequence[RunResult]) -> None:
+    coverage = summarize_properties(record.properties_so_far for record in records)
+    print_lines_with_label("coverage", *format_property_lines(coverage))
 
 
 def print_limits_of_passes(records: Sequence[RunResult]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from splitbrain.harness.commands.run_groups import summarize_groups
-from splitbrain.harness.commands.run_output import print_limits_of_passes, print_run_result
+from splitbrain.harness.commands.run_output import print_limits_of_passes, print_property_coverage, print_run_result
 from splitbrain.harness.commands.terminal_output import print_lines_with_label, print_plain, print_verdict
 from splitbrain.harness.diagnosis.findings import format_outcome_counts
 from splitbrain.harness.outcome import Outcome
@@ -65,6 +65,7 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
             print_lines_with_label("coverage", format_fault_coverage_headline(grid), *describe_avoidance(grid))
         else:
             print_lines_with_label("coverage", *summarize_faults_tried_so_far(grid))
+    print_property_coverage(results)
     details = []
     for group in summarize_groups(results):
         runs = _format_run_numbers(group.runs) if group.runs else "in an experiment"

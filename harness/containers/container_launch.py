@@ -32,6 +32,8 @@ from splitbrain.harness.stacks.traced_process import WORKERS_SUFFIX
 PYTHON_MOUNT_POINT = "/.splitbrain"
 SOCKET_MOUNT_POINT = "/.splitbrain-disk"
 STACK_MOUNT_POINT = "/.splitbrain-stack"
+SDK_MOUNT_POINT = "/.splitbrain-assertions"
+SDK_OUTPUT_VARIABLE = "ANTITHESIS_SDK_LOCAL_OUTPUT"
 TRACER_MODULES = (crash_tracer, exemptions, libdw, patch_mailbox, ptrace, symbolizer, traced_process, unwinder)
 LAUNCHER_MODULES = (container_launcher, node_init_process, seccomp_launcher, setuid, *TRACER_MODULES)
 
@@ -59,6 +61,7 @@ def build_container_launch_settings(
     disk_socket_folder: Path | None = None,
     stop_signal: int = 0,
     stack_path: Path | None = None,
+    sdk_output: Path | None = None,
 ) -> ContainerLaunch:
     """Returns the settings of a container that starts `command` through `container_launcher.py`.
 
@@ -71,6 +74,7 @@ def build_container_launch_settings(
             system calls are intercepted.
         stop_signal: See `ContainerOptions`.
         stack_path: The node's `StackFile`, if crash stacks are on.
+        sdk_output: The host's path for the local output of the Antithesis SDK. Its folder is mounted.
 
     Raises:
         ClusterError: The host's Python, which runs the launcher, cannot be copied.
@@ -84,6 +88,9 @@ def build_container_launch_settings(
         for suffix in ("", WORKERS_SUFFIX):
             binds[f"{stack_path}{suffix}"] = {"bind": STACK_MOUNT_POINT + suffix, "mode": "rw,z"}
         command = (node_init_process.STACK_FILE_OPTION, STACK_MOUNT_POINT, *command)
+    if sdk_output:
+        binds[str(sdk_output.parent)] = {"bind": SDK_MOUNT_POINT, "mode": "rw,z"}
+        environment = {**environment, SDK_OUTPUT_VARIABLE: f"{SDK_MOUNT_POINT}/{sdk_output.name}"}
     # Keep LD_PRELOAD from affecting the launcher script that starts the store. A preloaded library such as jemalloc is
     # built for the image's C library, but the launcher runs with a copy of the host's C library. The launcher sets the
     # variable again for the store's program.

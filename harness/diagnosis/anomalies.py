@@ -149,6 +149,7 @@ _OF_NODES = (
     AnomalyType("exit", "a node exited unexpectedly"),
     AnomalyType("assertion", "an assertion of a node failed"),
     AnomalyType("log", "a node logged an error"),
+    AnomalyType("property", "a node broke a property", shows_name=False),
     AnomalyType(
         "replicas",
         "the replicas differ",

@@ -41,11 +41,11 @@ DOWNSTREAM_INVARIANTS = (
     "same-state",
 )
 CHECKS_WITH_MULTILINE_EVIDENCE = frozenset(
-    {Check.EXIT, Check.LOG, Check.REPLICAS, Check.LIVENESS, Check.UNRESPONSIVE_NODE, Check.CONTROL}
+    {Check.EXIT, Check.LOG, Check.PROPERTY, Check.REPLICAS, Check.LIVENESS, Check.UNRESPONSIVE_NODE, Check.CONTROL}
 )
 NODE_FAILURE_CHECKS = frozenset({Check.INVARIANT, Check.ASSERTION, Check.EXIT})
 """The checks that detect the failure of a node itself, such as a failed assertion. Such a failure ends the run."""
-STORE_CHECKS = frozenset({Check.EXIT, Check.ASSERTION, Check.LOG, Check.LIVENESS, Check.REPLICAS})
+STORE_CHECKS = frozenset({Check.EXIT, Check.ASSERTION, Check.LOG, Check.PROPERTY, Check.LIVENESS, Check.REPLICAS})
 """The checks of what the nodes did. Their findings have a signature even if they prove no violation."""
 
 
@@ -138,6 +138,7 @@ class FailedCheck(msgspec.Struct, frozen=True):
     | history | the workload whose history is invalid |
     | liveness | the step at which recovery got stuck: election, commit, converge or reads |
     | assertion, log | the error message without its numbers |
+    | property | its name, in quotes |
     | exit, replicas | empty |
     """
 

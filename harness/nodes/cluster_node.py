@@ -53,6 +53,7 @@ class NodeProgram(msgspec.Struct, frozen=True):
     run_as: str = ""  # The user that runs the node. If it is empty, the node runs as the user of the harness.
     role: str = ""
     stack_file: StackFile | None = None  # None if crash stacks are off
+    sdk_output: Path | None = None  # for the Antithesis SDK, in a folder of its own
 
 
 class NodeRuntime(Protocol):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -46,6 +47,8 @@ QUOTED_LINES = 3
 LEAD_IN_LINES = 2
 LEAD_IN_MATCH_LENGTH = 20
 MAX_LINE_LENGTH = 400
+# The Antithesis SDK prints this because Splitbrain asks for its output. It must not pass for a node's last words.
+SDK_GREETING = re.compile(r'Assertion output will be sent to: ".*"\n{1,2}')
 
 
 class OutputSpan(msgspec.Struct, frozen=True):
@@ -194,7 +197,8 @@ class NodeOutput:
             with (self._folder / name).open("rb") as file:
                 end = file.seek(0, os.SEEK_END) if end is None else end
                 start = file.seek(max(start, self._start_offsets[name], end - TAIL_BYTES))
-                return file.read(max(0, end - start)).decode(errors="replace").splitlines()
+                text = file.read(max(0, end - start)).decode(errors="replace")
+                return SDK_GREETING.sub("", text).splitlines()
         except FileNotFoundError:
             return []
 

@@ -22,6 +22,7 @@ from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSumm
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.holds.place_coverage import PlaceCounts
 from splitbrain.harness.holds.places import Place
+from splitbrain.harness.nodes.assertions.records import Assertion, PropertyStates
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.record.client_errors import FailedOperation
 from splitbrain.harness.util.units import SECOND
@@ -166,6 +167,8 @@ class Nodes(msgspec.Struct):
     abandoned: dict[str, int] = msgspec.field(default_factory=dict, name="abandoned_nodes")
     down: list[str] = msgspec.field(default_factory=list, name="down_nodes")  # at the end of the run
     restarts: int = 0
+    broken_assertions: list[Assertion] = []
+    properties: PropertyStates = {}
 
     # The following fields are filled in after the run has ended, for the analysis to use.
     logs: NodeLogs | None = msgspec.field(default=None, name="node_logs")

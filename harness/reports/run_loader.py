@@ -23,9 +23,11 @@ from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.process.clock import describe_wall_clock_shift
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
+from splitbrain.harness.nodes.assertions.records import PropertyStates
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.client_errors import ClientError
 from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
+from splitbrain.harness.reports.coverage.properties import PropertyCoverage, summarize_properties
 from splitbrain.harness.reports.records import BrokenInvariantAt, NodeInterval, RecordedEvent, RecordedOperation
 from splitbrain.harness.search.fault_coverage import SearchCoverage
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout
@@ -66,6 +68,7 @@ class _MetadataSchema(msgspec.Struct):
     client_errors: list[ClientError] = []
     crash_points: list[PointSummary] = []
     coverage: SearchCoverage | None = None
+    properties: PropertyStates = {}
     faults_by_role: FaultsByRole = {}
     caveats: list[str] = []
     excused_crashes: list[ExcusedCrash] = []
@@ -121,6 +124,12 @@ class RunFiles(msgspec.Struct):
         if metadata.coverage:
             return build_fault_coverage_grid(metadata.coverage, metadata.crash_points)
         return None
+
+    @property
+    def property_coverage(self) -> PropertyCoverage | None:
+        """In a search, the earlier runs count too."""
+        metadata = msgspec.convert(self.metadata, _MetadataSchema)
+        return summarize_properties([metadata.coverage.properties if metadata.coverage else metadata.properties])
 
     @property
     def client_errors(self) -> list[ClientError]:

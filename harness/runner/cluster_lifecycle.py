@@ -43,6 +43,7 @@ from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInp
 from splitbrain.harness.runner.control_start import judge_failed_first_start
 from splitbrain.harness.runner.external_session import ExternalSession, record_full_store
 from splitbrain.harness.runner.late_exits import record_late_exits
+from splitbrain.harness.runner.node_assertions import record_assertions
 from splitbrain.harness.runner.real_cluster_session import (
     CLUSTER_OPENERS,
     choose_cluster_start_function,
@@ -181,6 +182,7 @@ def run_scenario_on_cluster(
         first_start.record_failed_opening(log)
         if session is not None:
             session.record_state_after_shutdown()
+        record_assertions(log, folder.path)
         _record_shortages(log, monitor, session, ended_ns)
     if failed_start and not log.ending.interrupted:
         inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types)

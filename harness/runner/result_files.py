@@ -149,9 +149,9 @@ def list_check_results(analysis: RunAnalysis) -> dict[str, object]:
 def list_violation_timeline_lines(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
     """Yields the violations that have a known time as events for cluster.jsonl, so that the timeline can show them.
 
-    This covers errors in the nodes' logs, differences between replicas, and broken Raft invariants.
+    This covers errors in the nodes' logs, broken properties, differences between replicas, and broken Raft invariants.
     """
-    for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
+    for finding in analysis.findings_of_checks(Check.LOG, Check.PROPERTY, Check.REPLICAS):
         evidence = ": ".join(finding.lines[:2])
         yield _violation_timeline_line(max(0, finding.at_ns or 0), finding.node, finding.check, evidence)
     # Nodes stamp their events with the machine's clock, but the timeline counts from the start of the run. The first

@@ -11,6 +11,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
 from splitbrain.harness.holds.place_coverage import PlaceSummary
+from splitbrain.harness.nodes.assertions.records import PropertyStates
 from splitbrain.harness.search.allowed_faults import (
     allowed_variants_by_fault_type,
     list_equivalent_fault_names,
@@ -76,6 +77,7 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     avoided: dict[str, int] = {}
     places: PlaceSummary | None = None  # of the holds in all runs
     unsupported: dict[str, str] = {}  # why a fault type in `ruled_out` does not work here
+    properties: PropertyStates = {}  # the store's own, in all runs since it last changed
 
 
 def summarize_fault_coverage(
@@ -115,6 +117,7 @@ def summarize_fault_coverage(
         dict(search_history.avoided),
         search_history.places.summarize(),
         dict(unavailable_types),
+        search_history.properties,
     )
 
 

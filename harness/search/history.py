@@ -15,6 +15,7 @@ from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.holds.place_coverage import PlaceCounts
+from splitbrain.harness.nodes.assertions.records import PropertyStates, merge_states
 
 MAX_OBSERVATIONS = 120
 MAX_FAILOVERS = 15
@@ -81,6 +82,7 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     outages: list[str] = []  # the kinds of fault under which the store stayed stuck
     served_absences: list[str] = []  # see `harness/analysis/majorities.py`
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
+    properties: PropertyStates = {}
 
 
 class RequestKindStats(msgspec.Struct, omit_defaults=True):
@@ -121,6 +123,7 @@ class SearchHistory(msgspec.Struct):
     outages: dict[str, float] = {}  # by kind of fault: `totals.seconds` at its latest outage
     served_absences: list[str] = []
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
+    properties: PropertyStates = {}
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
@@ -129,6 +132,7 @@ class SearchHistory(msgspec.Struct):
         self.since_change += run.totals
         self.failover_seconds = [*self.failover_seconds, *run.failover_seconds][-MAX_FAILOVERS:]
         self.places.add(run.places)
+        self.properties = merge_states([self.properties, run.properties])
         self.outages |= dict.fromkeys(run.outages, self.totals.seconds)
         self.served_absences = sorted({*self.served_absences, *run.served_absences})
         decay = 0.5 ** (run.totals.seconds / RECENT_HALF_LIFE_SECONDS)
@@ -170,6 +174,7 @@ class SearchHistory(msgspec.Struct):
         self.failed_points = []
         self.outages, self.served_absences = {}, []
         self.places = PlaceCounts()  # Their keys are valid for one build only.
+        self.properties = {}
         self.crash_points.forget_failures()
         for stats in self.kinds.values():
             stats.failures = 0

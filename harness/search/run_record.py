@@ -89,6 +89,7 @@ def summarize_faults_tried_in_run(
         outages=_list_tolerated_outages(log, analysis),
         served_absences=analysis.served_absences,
         places=log.faults.places if is_checked else PlaceCounts(),
+        properties=log.nodes.properties,
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
 

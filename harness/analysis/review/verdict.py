@@ -62,6 +62,7 @@ class Detections(NamedTuple):
     outages: Sequence[Outage] = ()
     criteria: Sequence[PassCriterion] = ()
     durability: Sequence[PassCriterion] = ()  # the unmet criteria that matter only without a violation
+    broken_properties: Sequence[Finding] = ()
 
 
 @dataclass
@@ -92,6 +93,7 @@ def review_run(log: RunLog, found: Detections) -> Review:
     """Adds to `log`, which must be the analysis' own copy."""
     crashes = review_crashes(log, found.logged_crashes)
     review = Review(list(found.anomalies), lowered=crashes.lowered, error_ranges=crashes.error_ranges)
+    review.findings += found.broken_properties
     for checks in REPORTED_CHECKS:
         review.findings += log.findings_of_checks(*checks)
     review.findings += crashes.exits

@@ -41,6 +41,7 @@ BROKEN_GUARANTEE_BY_CHECK = {
     Check.LIVENESS: "not live",
     Check.ASSERTION: "own assertion failed",
     Check.LOG: "error in a log",
+    Check.PROPERTY: "own property broken",
     Check.REPLICAS: "replicas differ",
 }
 

@@ -9,6 +9,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
+    sum_property_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
@@ -63,6 +64,7 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
         speed_trends={each.entry.page: trace_speed(record, nights) for each, record in compared},
         name_failure_page=partial(name_failure_page, report.metadata.campaign),
         coverage=coverage,
+        properties=sum_property_coverage_by_store(report.results),
         role_tables=tabulate_node_fault_coverage_by_store(report.results),
         find_report_links=lambda group: find_report_links(report.folder.parent, group, report.folder),
     )

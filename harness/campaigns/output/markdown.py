@@ -10,6 +10,7 @@ from markupsafe import Markup
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.fault_coverage import (
     sum_fault_coverage_by_store,
+    sum_property_coverage_by_store,
     tabulate_node_fault_coverage_by_store,
 )
 from splitbrain.harness.campaigns.history.states import FailureState
@@ -22,6 +23,7 @@ from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.coverage.properties import MAX_PRINTED_NAMES
 from splitbrain.harness.reports.coverage.summary import summarize_faults_tried_so_far
 from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.templates import render_markdown_document
@@ -53,6 +55,8 @@ def render_markdown_summary(report: CampaignReport, night: NightOverview) -> str
         scope_notes=describe_how_much_was_tested(report),
         caveats=summarize_caveats_by_store(report),
         coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
+        properties=sum_property_coverage_by_store(report.results),
+        max_properties=MAX_PRINTED_NAMES,
         role_tables=tabulate_node_fault_coverage_by_store(report.results),
         name_failure_page=partial(name_failure_page, report.metadata.campaign),
         find_report=lambda group: find_report_links(report.folder.parent, group, report.folder).get("Report"),

@@ -244,6 +244,8 @@ def _build_incident_from_fate(
 
 def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int) -> Incident:
     error = "\n".join(finding.lines[:2]) if finding.check == Check.LOG else ""
+    if finding.check == Check.PROPERTY:
+        error = finding.rule
     exits = [event for event in run.cluster_events if event.get("kind") in EXIT_EVENTS and event.get("node") == node]
     event = None
     if exits and finding.check in {Check.EXIT, Check.ASSERTION}:

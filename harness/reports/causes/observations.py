@@ -33,6 +33,7 @@ FAILURE_PHRASES = {
     Check.EXIT: "exited",
     Check.ASSERTION: "failed an assertion",
     Check.LOG: "logged an error",
+    Check.PROPERTY: "broke the property",
     Check.INVARIANT: "broke the invariant",
     Check.REPLICAS: "was first seen to differ",
 }

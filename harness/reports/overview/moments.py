@@ -42,6 +42,7 @@ FAILURE_LABELS = {
     Check.EXIT: "exited",
     Check.ASSERTION: "assertion",
     Check.LOG: "error in log",
+    Check.PROPERTY: "property",
     Check.INVARIANT: "invariant",
     Check.REPLICAS: "differs",
 }

@@ -41,6 +41,7 @@ REASON_TEMPLATES: dict[str, str] = {
     Check.INVARIANT: "safety: {rule}: {evidence}",
     Check.ASSERTION: "safety: {evidence}",
     Check.LOG: "safety: log: {evidence}",
+    Check.PROPERTY: "safety: {evidence}",
     Check.REPLICAS: "safety: replicas: {evidence}",
     Check.UNDECIDED: "the checker could not decide {subject}: {evidence}",
     Check.EVENTS: "events of {node} may be missing, since they were not read in time: {evidence}",

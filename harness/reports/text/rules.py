@@ -212,6 +212,7 @@ RULE_BY_CHECK: dict[str, str] = {
     Check.LIVENESS: "live",
     Check.EXIT: "stays-up",
     Check.LOG: "clean-log",
+    Check.PROPERTY: "asserted",
     Check.REPLICAS: "replicas-agree",
 }
 # Maps an anomaly to the rule that a report quotes for it, such as "a failed write must never take effect". For other

@@ -1,0 +1,130 @@
+"""Parses the lines of the local output, and says what each means for its property.
+
+| assertion | `assert_type` | `must_hit` | with `hit` and `condition` | with `hit` alone |
+|---|---|---|---|---|
+| `always` | always | true | reached | broken |
+| `always_or_unreachable` | always | false | reached | broken |
+| `sometimes` | sometimes | true | reached | never true |
+| `reachable` | reachability | true | reached | reached |
+| `unreachable` | reachability | false | broken | broken |
+
+A line without `hit` only declares its property, whatever its `condition`. The output has other records too, such as
+guidance and events, which say nothing about a property.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Literal
+
+import msgspec
+
+from splitbrain.checker.terminal_escaping import escape_single_line
+from splitbrain.harness.nodes.assertions.records import Assertion, PropertyState
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS
+from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_for_signature, mask_secrets_in_data
+
+RECORD_KEY = b'"antithesis_assert"'
+RECORD_START = re.compile(r'\{\s*"antithesis_assert"')
+# Go's SDK breaks this property itself in every program that was built without cgo. It is advice for their platform.
+SDK_PROPERTIES = frozenset({"Go application under test compiled with CGO enabled"})
+MAX_NAME_LENGTH = 200
+MAX_LOCATION_LENGTH = 400
+MAX_DETAILS_LENGTH = 16_000
+
+_LENIENT_DECODER = json.JSONDecoder(strict=False)
+
+
+class SdkAssertion(msgspec.Struct):
+    assert_type: Literal["always", "sometimes", "reachability"]
+    hit: bool
+    condition: bool | None = None
+    must_hit: bool | None = None
+    message: str = ""
+    id: str = ""
+    location: Any = None
+    details: Any = None
+
+    @property
+    def name(self) -> str:
+        return self.message or self.id
+
+    @property
+    def is_unreachable(self) -> bool:
+        return self.assert_type == "reachability" and self.must_hit is False
+
+    @property
+    def state(self) -> PropertyState:
+        if not self.hit:
+            return PropertyState.DECLARED
+        if self.is_unreachable or (self.assert_type == "always" and self.condition is False):
+            return PropertyState.BROKEN
+        if self.assert_type == "sometimes" and not self.condition:
+            return PropertyState.NEVER_TRUE
+        return PropertyState.REACHED
+
+
+class _Record(msgspec.Struct):
+    antithesis_assert: SdkAssertion
+
+
+_DECODER = msgspec.json.Decoder(_Record)
+
+
+def parse_assertions(lines: bytes) -> Iterator[SdkAssertion]:
+    """Yields the complete assertions, and skips everything else. Equal lines count once."""
+    if RECORD_KEY not in lines:
+        return
+    for line in dict.fromkeys(lines.split(b"\n")):
+        if RECORD_KEY in line:
+            try:
+                found = [_DECODER.decode(line).antithesis_assert]
+            except JSON_DECODE_ERRORS:
+                found = list(_salvage_assertions(line.decode(errors="replace")))
+            yield from (each for each in found if each.name not in SDK_PROPERTIES)
+
+
+def _salvage_assertions(line: str) -> Iterator[SdkAssertion]:
+    """A process may append to a line that a kill has cut. And `details` may hold NaN, or text that is not UTF-8."""
+    position = 0
+    while start := RECORD_START.search(line, position):
+        position = start.end()
+        with suppress(ValueError, *JSON_DECODE_ERRORS):
+            record, position = _LENIENT_DECODER.raw_decode(line, start.start())
+            yield msgspec.convert(record, _Record).antithesis_assert
+
+
+def convert_assertion(found: SdkAssertion, node: str, at_ns: int) -> Assertion:
+    location = escape_single_line(mask_secrets(_format_location(found.location)))[:MAX_LOCATION_LENGTH]
+    details = _format_details(found.details) if found.state is PropertyState.BROKEN else ""
+    return Assertion(node, _format_name(found.name), found.state, at_ns, found.is_unreachable, location, details)
+
+
+def _format_name(name: str) -> str:
+    """Long names that differ only at their ends stay different."""
+    name = escape_single_line(mask_secrets_for_signature(name))
+    if len(name) <= MAX_NAME_LENGTH:
+        return name
+    return f"{name[:MAX_NAME_LENGTH]}... ({zlib.crc32(name.encode()):08x})"
+
+
+def _format_location(location: object) -> str:
+    if not isinstance(location, dict):
+        return ""
+    place = ":".join(str(part) for key in ("file", "begin_line") if (part := location.get(key)))
+    return ", in ".join(str(part) for part in (place, location.get("function")) if part)
+
+
+def _format_details(details: object) -> str:
+    """Masks the strings before JSON escapes them, and then the keys and numbers."""
+    if details is None or details == {}:
+        return ""
+    try:
+        text = json.dumps(mask_secrets_in_data(details), ensure_ascii=False)
+    except RecursionError:
+        return "(nested too deeply)"
+    return escape_single_line(mask_secrets(text))[:MAX_DETAILS_LENGTH]
