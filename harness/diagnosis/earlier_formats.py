@@ -112,7 +112,7 @@ OLD_ASSERTION_SIGNATURE_PREFIX = "a node ended by itself: " + ASSERTION_PREFIX
 # These prefixes help to tell current failure labels from old ones, which need converting. An old label has the form
 # "name: some text". A current label can look the same if it quotes a node's output, as in "etcd: log/disk is full". If
 # the text after the colon starts with one of these prefixes, the label is current.
-PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
+PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/", "property/", f"{rules.BROKEN_INVARIANT}/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 # This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Both are replaced
 # with "#" when an old failure message is converted to the current format.
