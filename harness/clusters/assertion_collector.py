@@ -21,7 +21,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.nodes.assertions.local_output import LocalOutput
 from splitbrain.harness.nodes.assertions.records import ASSERTIONS_FILE, PropertyState
-from splitbrain.harness.nodes.assertions.sdk_format import convert_assertion, parse_assertions
+from splitbrain.harness.nodes.assertions.sdk_format import RepeatFilter, convert_assertion, parse_assertions
 from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.process.ledger import temp_folder_prefix
 
@@ -42,6 +42,7 @@ class _NodeAssertions:
         self._finished: list[LocalOutput] = []
         self._seen: set[tuple[int, PropertyState]] = set()  # with the hashes of the names, which may be long
         self._counts = Counter[PropertyState]()
+        self._repeats = RepeatFilter()
 
     def detach_output(self) -> None:
         """Leaves the reading to `collect`, so that a restart does not wait for it."""
@@ -58,7 +59,8 @@ class _NodeAssertions:
         try:
             for output in filter(None, (*finished, current)):
                 for lines in output.read_lines(is_final=output is not current):
-                    self._keep_new(lines, max(0, now() - output.age_ns))
+                    if self._repeats.has_news(lines):
+                        self._keep_new(lines, max(0, now() - output.age_ns))
         finally:
             for output in finished:
                 output.close()

@@ -108,15 +108,10 @@ def _print_statistics(record: RunResult, *, with_coverage: bool, with_limits: bo
         console.print(f"[yellow]caution[/]     adapter check: {escape(warning)}")
     print_lines_with_label("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
     print_client_errors(record.client_errors, record.outcome)
-    if record.coverage and with_coverage:
-        print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
     if with_coverage:
-        print_property_coverage([record])
-
-
-def print_property_coverage(records: Sequence[RunResult]) -> None:
-    coverage = summarize_properties(record.properties_so_far for record in records)
-    print_lines_with_label("coverage", *format_property_lines(coverage))
+        faults = format_fault_coverage_lines(record.coverage, record.crash_points) if record.coverage else []
+        properties = format_property_lines(summarize_properties([record.properties_so_far]))
+        print_lines_with_label("coverage", *faults, *properties)
 
 
 def print_limits_of_passes(records: Sequence[RunResult]) -> None:

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from splitbrain.harness.commands.run_groups import summarize_groups
-from splitbrain.harness.commands.run_output import print_limits_of_passes, print_property_coverage, print_run_result
+from splitbrain.harness.commands.run_output import print_limits_of_passes, print_run_result
 from splitbrain.harness.commands.terminal_output import print_lines_with_label, print_plain, print_verdict
 from splitbrain.harness.diagnosis.findings import format_outcome_counts
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.grid import build_fault_coverage_grid
+from splitbrain.harness.reports.coverage.properties import format_property_lines, summarize_properties
 from splitbrain.harness.reports.coverage.summary import (
     describe_avoidance,
     format_fault_coverage_headline,
@@ -59,13 +60,15 @@ def print_results_of_runs(results: Sequence[RunResult], *, has_printed_passes: b
         _explain_run(len(results), last)
     # Simultaneous runs do not end in the order in which they add to the search history.
     fullest = max(reversed(results), key=lambda result: result.coverage.so_far.runs if result.coverage else 0)
+    faults: list[str] = []
     if fullest.coverage:
         grid = build_fault_coverage_grid(fullest.coverage, fullest.crash_points)
         if Outcome.VIOLATION in outcomes:
-            print_lines_with_label("coverage", format_fault_coverage_headline(grid), *describe_avoidance(grid))
+            faults = [format_fault_coverage_headline(grid), *describe_avoidance(grid)]
         else:
-            print_lines_with_label("coverage", *summarize_faults_tried_so_far(grid))
-    print_property_coverage(results)
+            faults = summarize_faults_tried_so_far(grid)
+    properties = summarize_properties(result.properties_so_far for result in results)
+    print_lines_with_label("coverage", *faults, *format_property_lines(properties))
     details = []
     for group in summarize_groups(results):
         runs = _format_run_numbers(group.runs) if group.runs else "in an experiment"

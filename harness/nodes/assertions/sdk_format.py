@@ -35,6 +35,7 @@ SDK_PROPERTIES = frozenset({"Go application under test compiled with CGO enabled
 MAX_NAME_LENGTH = 200
 MAX_LOCATION_LENGTH = 400
 MAX_DETAILS_LENGTH = 16_000
+MAX_REMEMBERED = 20_000
 
 _LENIENT_DECODER = json.JSONDecoder(strict=False)
 
@@ -72,14 +73,46 @@ class _Record(msgspec.Struct):
     antithesis_assert: SdkAssertion
 
 
+class _Gist(msgspec.Struct, frozen=True, gc=False):
+    """The fields that decide the name and the state."""
+
+    assert_type: str
+    hit: bool
+    condition: bool | None = None
+    must_hit: bool | None = None
+    message: str = ""
+    id: str = ""
+
+
+class _GistRecord(msgspec.Struct, frozen=True, gc=False):
+    antithesis_assert: _Gist | None = None
+
+
 _DECODER = msgspec.json.Decoder(_Record)
+_GIST_DECODER = msgspec.json.Decoder(_GistRecord)
+
+
+class RepeatFilter:
+    """Recognizes chunks that only repeat earlier assertions. It has no loop in Python, so it keeps up with a flood."""
+
+    def __init__(self) -> None:
+        self._seen: set[_GistRecord] = set()
+
+    def has_news(self, lines: bytes) -> bool:
+        if RECORD_KEY not in lines:
+            return False
+        try:
+            new = set(_GIST_DECODER.decode_lines(lines)) - self._seen
+        except JSON_DECODE_ERRORS:
+            return True
+        if len(self._seen) < MAX_REMEMBERED:
+            self._seen |= new
+        return bool(new)
 
 
 def parse_assertions(lines: bytes) -> Iterator[SdkAssertion]:
-    """Yields the complete assertions, and skips everything else. Equal lines count once."""
-    if RECORD_KEY not in lines:
-        return
-    for line in dict.fromkeys(lines.split(b"\n")):
+    """Yields the complete assertions, and skips everything else."""
+    for line in lines.split(b"\n"):
         if RECORD_KEY in line:
             try:
                 found = [_DECODER.decode(line).antithesis_assert]

@@ -130,8 +130,8 @@ def test_process_that_overwrites_the_lines_of_another_is_read_too(node):
 def test_many_lines_are_kept_once_and_hide_no_failure(node, monkeypatch):
     monkeypatch.setitem(assertion_collector.MAX_PROPERTIES, "reached", 10)
     node.append(*(line(f"key {number % 20}", condition=True, details={"n": number}) for number in range(20_000)))
-    node.append(line("last"))
-    assert node.finish_with_states() == [*((f"key {number}", "reached") for number in range(10)), ("last", "broken")]
+    node.append(line("key 0"))
+    assert node.finish_with_states() == [*((f"key {number}", "reached") for number in range(10)), ("key 0", "broken")]
 
 
 def test_what_was_read_of_a_large_file_takes_no_space(tmp_path):

@@ -105,7 +105,8 @@ def test_compose_service_of_another_user(splitbrain, tmp_path, engine):
         image = ensure_image_from_debian_packages(engine, PACKAGES_REPOSITORY, ("python3",), print)
     except ClusterError as error:
         pytest.skip(f"no image can be built from Debian packages: {error}")
-    shutil.copytree(Path(antithesis.assertions.__file__).parent, tmp_path / "app/antithesis")
+    for path in Path(antithesis.assertions.__file__).parents[1].glob("antithesis*"):  # The package reads its metadata.
+        shutil.copytree(path, tmp_path / "app" / path.name)
     for path in (FOLDER / "server.py", STORE):
         shutil.copy(path, tmp_path / "app")
     script = "umask 077; exec python3 /app/server.py restart /app/store.py 0.0.0.0:8000 /tmp 0.0.0.0:8000"
