@@ -46,7 +46,7 @@ EVENT_FIELDS = frozenset(
     {"type", "process", "f", "key", "value", "error", "i", "index", "t", "time", "node", "op", "workload"}
 )
 """The fields of an event that correspond to attributes of `Op`."""
-RUN_FIELDS = frozenset({"worker", "patience", "final", "readonly", "attempts", "waited", "request_kinds"})
+RUN_FIELDS = frozenset({"worker", "patience", "final", "readonly", "attempts", "waited", "request_kinds", "contacted"})
 """The bookkeeping fields that a Splitbrain run adds to its events. Such events have both `worker` and `workload`."""
 _EVENT_AND_RUN_FIELDS = EVENT_FIELDS | RUN_FIELDS
 

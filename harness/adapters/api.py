@@ -479,7 +479,7 @@ def record_socket_connect_address(event: str, arguments: tuple[Any, ...]) -> Non
 
 
 def addresses_contacted_by_current_operation() -> set[str]:
-    """Returns each HOST:PORT to which the current operation has opened a connection."""
+    """Returns each HOST:PORT to which the current operation has opened a connection or sent an HTTP request."""
     trace = _current_trace.get()
     return trace.addresses if trace else set()
 
@@ -556,6 +556,7 @@ def http_request(
     trace.has_sent_request = True
     trace.last_status = 0
     trace.last_address = "{}:{}".format(*address)
+    trace.addresses.add(trace.last_address)
     try:
         default_headers = {}
         if body is not None and not isinstance(body, bytes):

@@ -59,7 +59,7 @@ ADAPTERS_FOLDER = Path(__file__).resolve().parent
 BUILTIN = "splitbrain"
 DEFAULT_BUILD = "current"
 VERSION_TIMEOUT_SECONDS = 10.0
-STORE_HOOKS = {BUILTIN: BUILTIN_HOOKS}
+STORE_HOOKS = {BUILTIN: BUILTIN_HOOKS, "maelstrom": StoreSpecificChecks(has_uncut_services=True)}
 
 # This table lists what each shipped adapter needs: {adapter file: {required program or file: Debian package}}.
 REQUIRED_PACKAGES = {
@@ -250,7 +250,7 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
 
 def get_store_specific_checks(adapter_name: str) -> StoreSpecificChecks:
     """Returns the extra checks for this adapter's store, or the defaults if the store has no special checks."""
-    return STORE_HOOKS.get(adapter_name, StoreSpecificChecks())
+    return STORE_HOOKS.get(adapter_name.partition(":")[0], StoreSpecificChecks())
 
 
 def find_missing_programs(name: str) -> dict[str, str]:

@@ -64,6 +64,7 @@ class StoreSpecificChecks:
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
     names_assertion_sites: bool = True
     extra_checks: frozenset[ExtraCheck] = frozenset()
+    has_uncut_services: bool = False  # Splitbrain offers the nodes a database that no fault is meant to cut off.
     # The harness prints this hint to the user if a newly started cluster elects no leader.
     no_leader_advice: str | None = (
         "check `is_leader` in the adapter; if the store needs longer, raise `time_scale` in its adapter"

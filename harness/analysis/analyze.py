@@ -31,9 +31,10 @@ and it keeps the rule and the evidence. These are its principles:
    a symptom of another only if something links them (`harness/diagnosis/symptoms.py`).
 6. **The machine is blamed only for what this run has suffered** (`review/machine_shortages.py`,
    `review/slowdowns.py`). "No space left" in a log may come from a fault, or from a limit of the store's own.
-7. **A pass is earned** (`pass_criteria.py`, `durability.py`): the faults took effect, and enough operations succeeded.
-   A run that misses that is a shortfall, unless the store refused the load, replaced no leader or kept growing. What a
-   pass did not test, and what was too brief to judge, is a caveat (`caveats.py`).
+7. **A pass is earned:** the faults took effect, and enough operations succeeded (`pass_criteria.py`). Power cuts,
+   partitions and reads reached the data (`durability.py`, `missed_cuts.py`, `restart_reads.py`). A run that misses that
+   is a shortfall, unless the store refused the load, replaced no leader or kept growing. What a pass did not test, and
+   what was too brief to judge, is a caveat (`caveats.py`).
 
 The analysis changes no log, writes no file and uses no cluster, so `report --reanalyze` can repeat it.
 """
@@ -60,6 +61,7 @@ from splitbrain.harness.analysis.history_findings import convert_verdict_to_find
 from splitbrain.harness.analysis.late_recoveries import check_recoveries
 from splitbrain.harness.analysis.liveness import check_early_end, check_end, find_obstacle
 from splitbrain.harness.analysis.majority_outages import MajorityService, check_majorities
+from splitbrain.harness.analysis.missed_cuts import evaluate_cut_criteria
 from splitbrain.harness.analysis.outages import Outage
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
@@ -154,13 +156,14 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     raft, disks, raft_logs = _check_raft(log)
     log.findings += _failed_heal_findings(log)
     reread_count = count_updates_read_after_restarts(log)
-    criteria, resources = [*evaluate_pass_criteria(log), *evaluate_restart_criteria(reread_count)], None
+    criteria, resources = evaluate_pass_criteria(log), None
     if should_check_resource_growth(log.plan):
         resources = check_resource_growth(log.nodes.resource_samples, log.plan)
         criteria += resources.criteria
-    anomalies, durability = _history_findings_by_time(log, verdicts), evaluate_durability_criteria(log)
+    anomalies = _history_findings_by_time(log, verdicts)
+    reach = [*evaluate_durability_criteria(log), *evaluate_cut_criteria(log), *evaluate_restart_criteria(reread_count)]
 
-    found = Detections(slumps.service, anomalies, check_logs(log), outages, criteria, durability, check_properties(log))
+    found = Detections(slumps.service, anomalies, check_logs(log), outages, criteria, reach, check_properties(log))
     review = review_run(log, found)
     findings = review.findings or [_pass_finding(log, reread_count)]
     outcome = worst_outcome(finding.outcome for finding in findings)

@@ -9,6 +9,7 @@ from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.durability import describe_untested_durability
+from splitbrain.harness.analysis.missed_cuts import describe_idle_cuts
 from splitbrain.harness.analysis.oddities import describe_oddities
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.slumps import SlumpDetector
@@ -40,6 +41,7 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDete
     caveats += _describe_unread_replicas(log)
     caveats += _describe_disabled_requests(log)
     caveats += describe_untested_durability(log)
+    caveats += describe_idle_cuts(log)
     caveats += describe_oddities(log, slumps or SlumpDetector.from_log(log))
     for workload, verdict in verdicts.items():
         caveats += [f"{workload}: {warning}" for warning in verdict.warnings]

@@ -8,6 +8,7 @@ import msgspec
 
 from splitbrain.checker.leases.tolerances import CLOCK_FAULT_FIELD
 from splitbrain.harness.adapters.clients.responders import (
+    CONTACTED_KEY,
     RESPONDERS_FILE,
     get_actual_responding_node,
     get_node_recorded_in_history,
@@ -163,6 +164,8 @@ def _completion_details(op: Op, completion: Completion, error: list[Any] | None)
     details: dict[str, Any] = {"node": ""}
     if attempts:
         details["node"] = get_node_recorded_in_history(attempts[-1])
+        if isinstance(attempts[-1].body, dict) and CONTACTED_KEY in attempts[-1].body:
+            details[CONTACTED_KEY] = attempts[-1].body[CONTACTED_KEY]
     if completion.waited_ns:
         details["waited"] = completion.waited_ns
     if error:

@@ -94,6 +94,22 @@ class Network(Protocol):
 
 
 @runtime_checkable
+class MeteredNetwork(Protocol):
+    """Counts the store's own traffic, without Splitbrain's probes. Methods raise `HostError` on failure."""
+
+    def start_counting(self, pairs: Collection[AddressPair]) -> None:
+        """Starts to count what is sent between these address pairs, whether or not it is blocked. Call this once."""
+        ...
+
+    def count_store_packets(self) -> dict[AddressPair, int]:
+        """Returns the count of each of those pairs, or {} if the kernel cannot count.
+
+        The unit is packets or, in the TCP proxy, connection attempts and chunks of a stream.
+        """
+        ...
+
+
+@runtime_checkable
 class LossyNetwork(Network, Protocol):
     """Extends `Network` with more faults, such as dropping responses and resetting connections.
 

@@ -33,6 +33,12 @@ class RemoteNetwork:
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
         return cast("dict[AddressPair, int]", self.rpc.call_method("dropped_packet_counts"))
 
+    def start_counting(self, pairs: Collection[AddressPair]) -> None:
+        self._call_with_pairs("start_counting", pairs)
+
+    def count_store_packets(self) -> dict[AddressPair, int]:
+        return cast("dict[AddressPair, int]", self.rpc.call_method("count_store_packets"))
+
     def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         self._call_with_pairs("add_impairment", pairs, impairment)
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from itertools import permutations
 
 from splitbrain.harness.cluster import Edge
+from splitbrain.harness.net.cut_meter import CutMeter
 from splitbrain.harness.net.network_fault_interface import AddressPair, Network
 from splitbrain.harness.util.errors import HostError
 
@@ -33,6 +34,7 @@ class PartitionTracker:
         self.client_addresses = client_addresses
         self.ports = ports
         self.network = network
+        self.meter = CutMeter(node_addresses, network)
         self._fault_counts: Counter[AddressPair] = Counter()
         self._lock = threading.Lock()
         self.probeable_pairs: frozenset[AddressPair] = frozenset()
@@ -69,6 +71,10 @@ class PartitionTracker:
 
     def install_partition(self, pairs: Sequence[AddressPair]) -> None:
         """Blocks address pairs on behalf of one fault. Raises `HostError` if the network cannot be changed."""
+        self.meter.begin_cut(pairs)
+        self._block_pairs(pairs)
+
+    def _block_pairs(self, pairs: Sequence[AddressPair]) -> None:
         with self._lock:
             new_pairs = [pair for pair in pairs if not self._fault_counts[pair]]
             try:
@@ -86,6 +92,7 @@ class PartitionTracker:
         It is safe to call this after `install_partition` has failed, because links that are not blocked are ignored.
         Raises `HostError` if the links cannot be unblocked.
         """
+        self.meter.end_cut(pairs)
         with self._lock:
             blocked_pairs = [pair for pair in pairs if self._fault_counts[pair]]
             self.network.heal_partition([pair for pair in blocked_pairs if self._fault_counts[pair] == 1])
@@ -104,7 +111,7 @@ class PartitionTracker:
         """
         source, target, *_ = self.node_addresses.values()
         pair = (source, target)
-        self.install_partition([pair])
+        self._block_pairs([pair])
         try:
             is_reachable = self.network.probe_reachability([pair]).get(pair)
         finally:

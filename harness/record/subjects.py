@@ -22,6 +22,7 @@ from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSumm
 from splitbrain.harness.disk.disk_fault_interface import DiskObservations
 from splitbrain.harness.holds.place_coverage import PlaceCounts
 from splitbrain.harness.holds.places import Place
+from splitbrain.harness.net.cut_meter import PeerTraffic
 from splitbrain.harness.nodes.assertions.records import Assertion, PropertyStates
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.record.client_errors import FailedOperation
@@ -114,6 +115,7 @@ class Faults(msgspec.Struct):
     steps: list[FaultProgress] = msgspec.field(default_factory=list, name="fault_steps")
     were_delayed: bool = msgspec.field(default=False, name="faults_delayed")  # to let the cluster recover
     disks: DiskObservations = msgspec.field(default_factory=DiskObservations)
+    peer_traffic: PeerTraffic | None = None  # None if no link between nodes was cut, or if nothing was counted
     crash_visits: list[CrashAttempt] = []
     # The store's file system calls at which a `crash` fault can kill a node. The list may include calls that were
     # discovered in earlier runs.

@@ -21,6 +21,7 @@ from splitbrain.harness.clusters.shared_folders import format_shared_folder_warn
 from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.loop import run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.net.local_network import ProxyNetwork
 from splitbrain.harness.nodes.output import NodeOutput
 from splitbrain.harness.record.node_logs import record_log_positions, record_shutdown_output
 from splitbrain.harness.runner.cluster_session import SessionInputs
@@ -67,6 +68,8 @@ class RealClusterSession:
     def prepare_faults(self) -> None:
         self.cluster.context.place_coverage.earlier = self._log.faults.earlier_places
         self.cluster.prepare_faults({*self._log.faults.types, *(fault.family for fault in self._log.schedule)})
+        if partitions := self.cluster.context.optional_partitions:
+            partitions.meter.start()
 
     def run_test(self, loop: LoopState) -> None:
         """Runs the test, and restarts any node that exits on its own in the meantime.
@@ -107,6 +110,9 @@ class RealClusterSession:
         record_log_positions(self._log, self._outputs, self.cluster.now())
         if disks := self.cluster.backend.disks:
             self._log.faults.disks = disks.collect_observations()
+        if partitions := self.cluster.context.optional_partitions:
+            is_relayed = isinstance(self.cluster.backend.starter, ProxyNetwork)
+            self._log.faults.peer_traffic = partitions.meter.summarize(is_relayed=is_relayed)
 
     def record_state_after_shutdown(self) -> None:
         """Records the last crashes, the waits for a processor, the restarts, the holds and the cluster's caveats."""

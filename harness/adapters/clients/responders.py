@@ -29,6 +29,9 @@ UNKNOWN_NODE = "?"
 # in `OperationAttempt.body`. It is not a field of its own, because attempts are part of the hash that identifies a
 # simulated run, and a new field would change that hash.
 RESPONDER_KEY = "responder"
+# If one attempt has contacted several nodes, as a client does that writes to each replica itself, they are listed under
+# this key in `OperationAttempt.body` and in the history.
+CONTACTED_KEY = "contacted"
 
 
 class Responder(msgspec.Struct, frozen=True):
@@ -54,6 +57,15 @@ def record_responding_node(attempt: OperationAttempt, responder: str | None) -> 
     if responder == get_node_recorded_in_history(attempt):
         return attempt
     return msgspec.structs.replace(attempt, body={**attempt.body, RESPONDER_KEY: responder or ""})
+
+
+def record_contacted_nodes(
+    attempt: OperationAttempt, addresses: Collection[str], resolve_node: Callable[[str], str | None]
+) -> OperationAttempt:
+    """Returns `attempt`, with the nodes at these addresses in its body if they are several."""
+    if len(addresses) < 2 or len(nodes := sorted(set(filter(None, map(resolve_node, addresses))))) < 2:
+        return attempt
+    return msgspec.structs.replace(attempt, body={**attempt.body, CONTACTED_KEY: nodes})
 
 
 def get_actual_responding_node(attempts: Sequence[OperationAttempt]) -> str | None:

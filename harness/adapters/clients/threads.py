@@ -58,6 +58,7 @@ from splitbrain.harness.adapters.clients.responders import (
     UNKNOWN_NODE,
     has_contacted_several_nodes,
     read_peer_address,
+    record_contacted_nodes,
     record_responding_node,
 )
 from splitbrain.harness.adapters.clients.results import (
@@ -488,6 +489,7 @@ class AdapterClient:
         serving_node = self._group.resolve_node(address)
         if serving_node not in {None, attempt.node}:
             attempt = msgspec.structs.replace(attempt, served_by=serving_node)
+        attempt = record_contacted_nodes(attempt, addresses_contacted_by_current_operation(), self._group.resolve_node)
         return record_responding_node(attempt, self._find_responder(attempt.node, address))
 
     def _find_responder(self, node_name: str, address: str) -> str | None:

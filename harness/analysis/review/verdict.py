@@ -61,7 +61,7 @@ class Detections(NamedTuple):
     logged_crashes: Sequence[LoggedCrash] = ()
     outages: Sequence[Outage] = ()
     criteria: Sequence[PassCriterion] = ()
-    durability: Sequence[PassCriterion] = ()  # the unmet criteria that matter only without a violation
+    reach: Sequence[PassCriterion] = ()  # whether faults and reads reached the data; a violation shows that they did
     broken_properties: Sequence[Finding] = ()
 
 
@@ -192,7 +192,7 @@ def _review_coverage(log: RunLog, found: Detections, outages: Sequence[Outage], 
     """If a failure has ended the run early, there is no need to complain that it has tested too little."""
     ending, has_failure = log.ending, any(finding.is_failure for finding in review.findings)
     has_violation = any(finding.is_violation for finding in review.findings)
-    review.criteria = [*found.criteria, *(() if has_violation else found.durability)]
+    review.criteria = [*found.criteria, *(() if has_violation else found.reach)]
     is_ruled_out = bool(log.findings_of_checks(Check.PASS_CRITERION))
     if ending.interrupted:
         review.add(Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED), None)

@@ -101,6 +101,7 @@ class RealControls:
             # links instead, which has the same effect: the proxy buffers the data of a blocked link, and delivers it
             # once the link is unblocked.
             return self.block_links(edges)
+        self.ctx.partitions.meter.begin_cut(pairs)
         return Injection(
             "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
         )

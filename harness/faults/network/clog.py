@@ -56,6 +56,7 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
     probed_pairs = select_initially_reachable_pairs(partitions, pairs)
     holds_packets = _try_to_hold_packets(network, pairs)
     if holds_packets:
+        partitions.meter.begin_cut(pairs)
         mechanism = "packets are held back until the fault is healed"
         unclog = partial(network.remove_impairment, pairs, HOLD_ALL_PACKETS)
     else:

@@ -253,7 +253,9 @@ def _probe_links_blocked(
         evidence["probes_passed_the_other_way"] = sum(reachable.get(pair, False) for pair in reverse_pairs)
     source, target = edges[0]
     addresses, port = partitions.node_addresses, partitions.ports[target]
-    if port and network.can_connect(addresses[source], addresses[target], port) is False:
+    # If only clients are cut off, the node would answer, and that would count as the store's own traffic.
+    pair = addresses[source], addresses[target]
+    if port and pair in probed_pairs and network.can_connect(*pair, port) is False:
         evidence["connect"] = f"{source} could not connect to {target}"
     return evidence
 

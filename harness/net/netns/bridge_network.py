@@ -33,6 +33,7 @@ from splitbrain.harness.net.netns.packet_faults import ImpairmentController
 from splitbrain.harness.net.netns.probes import NetworkProber
 from splitbrain.harness.net.netns.receiver_tables import LinkFilter, ReceiverTables, create_link_filter
 from splitbrain.harness.net.netns.resets import reset_connections_between_addresses
+from splitbrain.harness.net.netns.store_packets import create_counting_nft_table
 from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
 from splitbrain.harness.net.request_faults import RequestFaultSettings
 from splitbrain.harness.process.setns import CURRENT_NETNS
@@ -50,7 +51,7 @@ def create_packet_drop_nft_table(name: str) -> LinkFilter:
 
 
 class BridgeNetwork:
-    """Injects partitions and packet faults on a Linux bridge, by implementing `LossyNetwork`.
+    """Injects partitions and packet faults on a Linux bridge, by implementing `LossyNetwork` and `MeteredNetwork`.
 
     The bridge must be in the network namespace of this process.
     """
@@ -65,6 +66,7 @@ class BridgeNetwork:
         self.mechanism = f"drop in table {self._partition_table.family} {table_name} of the kernel's packet filter"
         self._impairments = ImpairmentController(table_name, bridge, has_host_addresses=bool(host_addresses))
         self._response_drop_table: LinkFilter | None = None
+        self._counting_table: LinkFilter | None = None
         self._response_drop_lock = threading.RLock()
         self._links_by_request_fault: dict[str, set[AddressPair]] = {}
         self._prober = NetworkProber()
@@ -99,7 +101,7 @@ class BridgeNetwork:
 
     def _follow_namespaces(self) -> None:
         with self._response_drop_lock:
-            for table in (self._partition_table, self._response_drop_table):
+            for table in (self._partition_table, self._response_drop_table, self._counting_table):
                 if isinstance(table, ReceiverTables):
                     table.follow_namespaces(self._prober.list_namespaces())
 
@@ -111,6 +113,14 @@ class BridgeNetwork:
 
     def dropped_packet_counts(self) -> dict[AddressPair, int]:
         return self._partition_table.read_packet_counts()
+
+    def start_counting(self, pairs: Collection[AddressPair]) -> None:
+        self._counting_table = create_counting_nft_table(self._table_name)
+        self._follow_namespaces()
+        self._counting_table.add_pairs(pairs)
+
+    def count_store_packets(self) -> dict[AddressPair, int]:
+        return self._counting_table.read_packet_counts() if self._counting_table else {}
 
     def check_packet_detours(self) -> None:
         self._impairments.check_support()
@@ -185,4 +195,6 @@ class BridgeNetwork:
         self._prober.close()
         self._impairments.close()
         self.stop_dropping_responses()
+        if self._counting_table:
+            self._counting_table.close()
         self._partition_table.close()

@@ -2,8 +2,8 @@
 
 A table has one set of (source, target) pairs, so every change of the pairs is atomic. It also has one chain for each
 netfilter hook at which it sees packets. The table is owned by its netlink socket, so the kernel removes it when this
-process exits, even on SIGKILL. `bridge_network.py`, `lost_responses.py` and `packet_faults.py` define the actual
-tables.
+process exits, even on SIGKILL. `bridge_network.py`, `lost_responses.py`, `packet_faults.py` and `store_packets.py`
+define the actual tables.
 """
 
 from __future__ import annotations
@@ -131,6 +131,7 @@ class NftablesChain(msgspec.Struct, frozen=True):
     name: str
     hook: int
     device: str | None = None  # Only chains of the netdev family are bound to an interface.
+    priority: int = CHAIN_PRIORITY  # The lowest runs first.
 
 
 BRIDGE_CHAINS = (
@@ -218,7 +219,7 @@ class AddressPairTable:
         for chain in chains:
             hook = [
                 encode_be32_attribute(NFTA_HOOK_HOOKNUM, chain.hook),
-                encode_be32_attribute(NFTA_HOOK_PRIORITY, CHAIN_PRIORITY),
+                encode_be32_attribute(NFTA_HOOK_PRIORITY, chain.priority),
             ]
             if chain.device is not None:
                 hook.append(encode_string_attribute(NFTA_HOOK_DEV, chain.device))
@@ -318,8 +319,8 @@ def _parse_packet_counts(payload: bytes) -> Iterator[tuple[AddressPair, int]]:
 def remove_orphaned_tables(prefix: str, live_runs: Collection[str]) -> list[str]:
     """Deletes the nftables tables that dead runs have left behind. Returns a description of each.
 
-    A table's name is `prefix` followed by a run id. The tables of `live_runs` stay, and so does any table whose owning
-    process is still alive.
+    A table's name is `prefix` followed by a run id, and perhaps by a suffix such as `-count`. The tables of `live_runs`
+    stay, and so does any table whose owning process is still alive.
     """
     try:
         netlink = _open_netfilter_socket()
@@ -329,7 +330,7 @@ def remove_orphaned_tables(prefix: str, live_runs: Collection[str]) -> list[str]
     with closing(netlink), suppress(NetlinkError):
         for family_name, family in FAMILY_NUMBERS.items():
             for name in _list_table_names(netlink, family):
-                is_orphaned = name.startswith(prefix) and name.removeprefix(prefix) not in live_runs
+                is_orphaned = name.startswith(prefix) and name.removeprefix(prefix).partition("-")[0] not in live_runs
                 if is_orphaned and _try_delete_table(netlink, family, name):
                     removed_tables.append(f"table {family_name} {name}")
     return removed_tables

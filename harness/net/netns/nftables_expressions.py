@@ -40,6 +40,7 @@ NFTA_CMP_SREG = 1
 NFTA_CMP_OP = 2
 NFTA_CMP_DATA = 3
 NFT_CMP_EQ = 0
+NFT_CMP_NEQ = 1
 NFTA_BITWISE_SREG = 1
 NFTA_BITWISE_DREG = 2
 NFTA_BITWISE_LEN = 3
@@ -91,12 +92,12 @@ def load_packet_bytes(offset: int, length: int, register: int = NFT_REG_1) -> by
     )
 
 
-def match_register_value(value: bytes) -> bytes:
-    """Returns an expression that matches if register 1 holds `value`."""
+def match_register_value(value: bytes, comparison: int = NFT_CMP_EQ) -> bytes:
+    """Returns an expression that compares register 1 with `value`."""
     return _encode_expression(
         "cmp",
         encode_be32_attribute(NFTA_CMP_SREG, NFT_REG_1),
-        encode_be32_attribute(NFTA_CMP_OP, NFT_CMP_EQ),
+        encode_be32_attribute(NFTA_CMP_OP, comparison),
         encode_constant_attribute(NFTA_CMP_DATA, value),
     )
 

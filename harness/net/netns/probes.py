@@ -31,6 +31,9 @@ TOKEN_BYTES = 8
 SEQUENCE_NUMBER_BYTES = 4
 BURST_PROBE_BYTES = 200
 MAX_PROBE_BYTES = 256
+# This unusual time to live tells probes from the store's packets. A bridge does not change it, and unlike a socket's
+# mark, it survives the way into another network namespace.
+PROBE_TTL = 213
 
 # These errors from sendto() just mean that the probe was lost. EPERM occurs if a local nftables rule drops the
 # datagram. The remaining errors occur while a network namespace is being removed.
@@ -144,6 +147,7 @@ class NetworkProber:
                 return None
         try:
             with create_socket_in_netns(netns_path, socket.SOCK_STREAM) as connection:
+                connection.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, PROBE_TTL)
                 connection.bind((source, 0))
                 connection.settimeout(CONNECT_TIMEOUT_SECONDS + round_trip_delay_seconds)
                 connection.connect((target, port))
@@ -168,6 +172,7 @@ def _bind_probe_socket(address: str, netns_path: str) -> socket.socket:
     except OSError as error:
         probe_socket.close()
         raise HostError(f"{address} is not an address of {netns_path or 'this machine'}: {error.strerror}") from error
+    probe_socket.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, PROBE_TTL)
     probe_socket.setblocking(False)
     return probe_socket
 

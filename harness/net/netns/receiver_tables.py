@@ -11,7 +11,15 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
-from splitbrain.harness.net.netns.nftables import BRIDGE_CHAINS, AddressPairTable, MissingFeatureError, NftablesChain
+from msgspec.structs import replace
+
+from splitbrain.harness.net.netns.nftables import (
+    BRIDGE_CHAINS,
+    CHAIN_PRIORITY,
+    AddressPairTable,
+    MissingFeatureError,
+    NftablesChain,
+)
 from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.process.setns import CURRENT_NETNS, call_in_netns
 
@@ -23,8 +31,10 @@ class ReceiverTables:
 
     family = "inet"
 
-    def __init__(self, name: str, set_name: str, action: Sequence[bytes], condition: Sequence[bytes]) -> None:
-        chains = [NftablesChain("input", NF_INET_LOCAL_IN)]
+    def __init__(
+        self, name: str, set_name: str, action: Sequence[bytes], condition: Sequence[bytes], priority: int
+    ) -> None:
+        chains = [NftablesChain("input", NF_INET_LOCAL_IN, priority=priority)]
         self._create_table = partial(AddressPairTable, self.family, name, set_name, action, chains, condition)
         self._tables = {CURRENT_NETNS: self._create_table()}
         self._pairs: set[AddressPair] = set()
@@ -72,10 +82,11 @@ LinkFilter = AddressPairTable | ReceiverTables
 
 
 def create_link_filter(
-    name: str, set_name: str, action: Sequence[bytes], condition: Sequence[bytes] = ()
+    name: str, set_name: str, action: Sequence[bytes], condition: Sequence[bytes] = (), priority: int = CHAIN_PRIORITY
 ) -> LinkFilter:
     """Raises `HostError` if the kernel has neither family, or refuses the table."""
+    chains = [replace(chain, priority=priority) for chain in BRIDGE_CHAINS]
     try:
-        return AddressPairTable("bridge", name, set_name, action, BRIDGE_CHAINS, condition)
+        return AddressPairTable("bridge", name, set_name, action, chains, condition)
     except MissingFeatureError:
-        return ReceiverTables(name, set_name, action, condition)
+        return ReceiverTables(name, set_name, action, condition, priority)

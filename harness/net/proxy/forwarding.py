@@ -62,6 +62,7 @@ class ProxyLink:
         self.is_fault_free = True
         # This counts how often the current partition has blocked data or a connection attempt on this link.
         self.blocked_count = 0
+        self.store_count = 0  # the connection attempts and chunks of data, blocked or not, apart from probes
         # The number of data chunks seen on this link since a fault began to hold back responses. It is reported when
         # that fault ends.
         self.response_chunk_count = 0
@@ -146,7 +147,9 @@ class ProxyLink:
 class RelayStream:
     """Copies one direction of a connection from a source socket to a target socket."""
 
-    def __init__(self, loop: EventLoop, link: ProxyLink, source: socket.socket, target: socket.socket) -> None:
+    def __init__(
+        self, loop: EventLoop, link: ProxyLink, source: socket.socket, target: socket.socket, *, is_probe: bool = False
+    ) -> None:
         """Creates an idle stream. Both sockets must be non-blocking, and the target may still be connecting."""
         self.reverse_stream: RelayStream | None = None
         self.has_delivered_end = False
@@ -155,6 +158,7 @@ class RelayStream:
         self._link = link
         self._source = source
         self._target = target
+        self._is_probe = is_probe
         # Each entry is (time at which to forward the chunk, chunk).
         self._queue: deque[tuple[float, Chunk]] = deque()
         self._queued_bytes = 0
@@ -187,6 +191,8 @@ class RelayStream:
             self._finish_reading()
             if self._is_source_broken:
                 chunk = None
+        elif not self._is_probe:
+            self._link.store_count += 1
         if not self.interceptor or not self.interceptor.take_chunk(self, chunk):
             self.forward_chunk(chunk)
 

@@ -27,7 +27,7 @@ class LinkProbe:
         stream_target, self._receiver = socket.socketpair()
         for endpoint in (stream_source, stream_target, self._receiver):
             endpoint.setblocking(False)
-        self._stream = RelayStream(loop, link, stream_source, stream_target)
+        self._stream = RelayStream(loop, link, stream_source, stream_target, is_probe=True)
         self._stream.start_forwarding()
         loop.set_reader(self._receiver.fileno(), self._report_arrival)
         self._send_time = time.perf_counter()

@@ -217,7 +217,7 @@ def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
 class RelayNetwork:
     """Manages the proxy's forwarding of TCP connections between nodes, and applies network faults to them.
 
-    The methods that inject faults follow the interface `LossyNetwork`.
+    The methods that the harness calls follow the interfaces `LossyNetwork` and `MeteredNetwork`.
     """
 
     def __init__(self, loop: EventLoop) -> None:
@@ -226,6 +226,7 @@ class RelayNetwork:
         self._relays: dict[tuple[str, str, int], TcpRelay] = {}
         self._target_ports_by_relay_address: dict[SocketAddress, int] = {}
         self._pairs_dropping_responses: list[AddressPair] = []
+        self._counted_pairs: list[AddressPair] = []
         self._request_faults: dict[str, RequestFault] = {}
 
     def link_for_pair(self, pair: AddressPair) -> ProxyLink:
@@ -320,7 +321,15 @@ class RelayNetwork:
         """Returns the number of blocked stream chunks and connection attempts for each partitioned pair."""
         return {pair: link.blocked_count for pair, link in self._links.items() if link.is_partitioned}
 
-    def prepare_relay_port(self, source: str, target: str, port: int) -> int:
+    def start_counting(self, pairs: Iterable[AddressPair]) -> None:
+        self._counted_pairs = list(pairs)
+        for pair in self._counted_pairs:
+            self.link_for_pair(pair).store_count = 0
+
+    def count_store_packets(self) -> dict[AddressPair, int]:
+        return {pair: self.link_for_pair(pair).store_count for pair in self._counted_pairs}
+
+    def prepare_relay_port(self, source: str, target: str, port: int, *, is_probe: bool = False) -> int:
         """Returns the port of the relay that forwards connections from `source` to `target` and `port`.
 
         Creates the relay if needed. Raises `OSError` if the real target refuses connections.
@@ -338,13 +347,16 @@ class RelayNetwork:
             relay = TcpRelay(self._loop, source, (target, port), forward_link, return_link)
             self._relays[source, target, port] = relay
             self._target_ports_by_relay_address[relay.listen_address] = port
+        if not is_probe:  # A handshake needs both directions.
+            self.link_for_pair((source, target)).store_count += 1
+            self.link_for_pair((target, source)).store_count += 1
         relay.prepare_for_client()
         return relay.listen_address[1]
 
     def probe_connection(self, source: str, target: str, port: int, on_result: Callable[[bool], object]) -> None:
         """Tests whether `source` can connect to the target's port in time, and passes True or False to `on_result`."""
         try:
-            relay_port = self.prepare_relay_port(source, target, port)
+            relay_port = self.prepare_relay_port(source, target, port, is_probe=True)
         except OSError:
             on_result(False)
             return

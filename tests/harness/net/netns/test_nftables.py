@@ -141,7 +141,7 @@ input()
 @pytest.mark.usefixtures("table")
 def test_tables_without_an_owner_are_removed_unless_their_run_is_alive() -> None:
     """Tables have no owner before Linux 5.12. This test creates such tables with the nft command."""
-    orphaned_table, live_table = f"{TABLE_PREFIX}dead", f"{TABLE_PREFIX}alive"
+    orphaned_table, live_table = f"{TABLE_PREFIX}dead", f"{TABLE_PREFIX}alive-count"
     run_nft_list("tables")
     for name in (orphaned_table, live_table):
         result = subprocess.run(["nft", "add", "table", "bridge", name], capture_output=True, text=True, check=False)
