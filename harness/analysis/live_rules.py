@@ -4,6 +4,7 @@ They decide only how a run continues. Its verdict comes later, from the recorded
 """
 
 from splitbrain.harness.analysis.late_recoveries import has_recovered_late
+from splitbrain.harness.analysis.majority_outages import find_open_obligation
 from splitbrain.harness.analysis.pass_criteria import (
     PassCriterion,
     check_enough_ops_succeeded_before_faults,
@@ -14,7 +15,6 @@ from splitbrain.harness.analysis.review.failed_starts import list_failed_starts,
 from splitbrain.harness.analysis.review.node_exits import NodeExits
 from splitbrain.harness.analysis.service import MIN_JOINT_ANSWERS
 from splitbrain.harness.analysis.slumps import Slump, SlumpDetector
-from splitbrain.harness.analysis.waits import Stake, find_stake
 
 __all__ = [
     "MIN_JOINT_ANSWERS",
@@ -22,10 +22,9 @@ __all__ = [
     "PassCriterion",
     "Slump",
     "SlumpDetector",
-    "Stake",
     "check_enough_ops_succeeded_before_faults",
     "find_criteria_needing_longer_run",
-    "find_stake",
+    "find_open_obligation",
     "has_missing_aimed_fault",
     "has_recovered_late",
     "list_failed_starts",

@@ -25,15 +25,18 @@ from splitbrain.harness.analysis.majorities import (
     list_stretches,
     name_absence,
 )
+from splitbrain.harness.analysis.obligations import Obligation, Stake, find_obligation
 from splitbrain.harness.analysis.outages import Absence, Extent, Outage
 from splitbrain.harness.analysis.pauses import Pause, iter_pauses
 from splitbrain.harness.analysis.service import Reply, Service, ServiceLog
+from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.record.calm_periods import list_calm_periods
 from splitbrain.harness.record.run_log import ADVICE_RECOVERY_TIMEOUT, RunLog
-from splitbrain.harness.util.units import SECOND
+from splitbrain.harness.util.units import NEVER_NS, SECOND
 
 OUTAGE_RULE = "outage"
 READS_PART = "reads"
@@ -137,6 +140,19 @@ class MajorityService:
         return [key for reply in served for key in reply.keys]
 
 
+def find_open_obligation(log: RunLog, slumps: SlumpDetector) -> tuple[Obligation, int]:
+    """Returns what the store owes at this moment of a run in progress, and from when its time counts."""
+    slumps.take_batch()
+    served = MajorityService(log, slumps.service)
+    period = next((each for each in served.periods if each.end_ns == NEVER_NS), None)
+    if period is None:
+        calm = next((each for each in list_calm_periods(log) if each.end_ns == NEVER_NS), None)
+        return (Obligation(Stake.RECOVERY), calm.restart_ns) if calm else (Obligation(Stake.NOT_JUDGED), 0)
+    pauses = [served.find_longest_pause(period, node) for node in ("", *served.list_readers(period))]
+    was_served = served.has_served_without(period, [reply for pause in pauses for reply in pause.failures])
+    return find_obligation(log, period, was_served=was_served), period.start_ns
+
+
 def check_majorities(log: RunLog, served: MajorityService) -> Iterator[Outage]:
     for period in served.periods:
         if period.end_ns - period.start_ns <= log.max_outage_ns:
@@ -178,6 +194,7 @@ def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, p
         evidence="\n".join(lines),
         at_ns=end_ns,
     )
+    was_served = served.has_served_without(period, [*pause.failures, *pause.held])
     return Outage(
         finding,
         Extent.READS if node else Extent.UPDATES,
@@ -188,5 +205,5 @@ def _make_outage(log: RunLog, served: MajorityService, period: MajorityPeriod, p
         has_ended=True,
         nodes=(node,) if node else (),
         replies=pause.failures,
-        absence=Absence(period, pause.has_ended, served.has_served_without(period, [*pause.failures, *pause.held])),
+        absence=Absence(period, pause.has_ended, find_obligation(log, period, was_served=was_served)),
     )

@@ -8,6 +8,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.majorities import MajorityPeriod
+from splitbrain.harness.analysis.obligations import Obligation
 from splitbrain.harness.analysis.service import Reply
 from splitbrain.harness.analysis.slumps import Slump
 from splitbrain.harness.diagnosis.findings import Finding
@@ -32,7 +33,7 @@ class Absence(NamedTuple):
 
     period: MajorityPeriod
     has_recovered: bool  # before they were back
-    was_served: bool  # at another time, with the same nodes out
+    obligation: Obligation
 
 
 @dataclass(frozen=True, eq=False)

@@ -5,7 +5,7 @@ must serve reads, if all have done so before. Those come last, since a read that
 Scripts make demands (`harness/faults/compound/demands.py`). A search also makes one after some of its episodes, since
 the next restart might cure a node that is stuck. That is a *look*.
 
-A healthy store meets a demand within a failover. Otherwise the wait depends on what is at stake (`analysis/waits.py`):
+A healthy store meets a demand within a failover. Otherwise the wait depends on `analysis/obligations.py`:
 
 | an outage would be | the loop waits for | and then |
 |---|---|---|
@@ -23,7 +23,7 @@ from random import Random
 import msgspec
 
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE
-from splitbrain.harness.analysis.live_rules import MIN_JOINT_ANSWERS, SlumpDetector, Stake, find_stake
+from splitbrain.harness.analysis.live_rules import MIN_JOINT_ANSWERS, SlumpDetector, find_open_obligation
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.config.load_variation import can_pause_load
 from splitbrain.harness.diagnosis.anomalies import LAG
@@ -212,7 +212,7 @@ class Demands:
                 self._add_caveat(NOT_COMPARED)
             wait.catch_up, wait.has_compared, self.load.is_quiet = None, True, self._is_fault_quiet
             return
-        if find_stake(log, self._slumps)[0] in {Stake.PROMISE, Stake.RECOVERY}:
+        if find_open_obligation(log, self._slumps)[0].is_binding:
             log.findings.append(finding)
             wait.has_probed_lag = False
             if finding.part == LAG:
@@ -226,14 +226,14 @@ class Demands:
             self._probe(wait, now_ns)
             return
         log = self._log
-        stake, since_ns = find_stake(log, self._slumps)
+        obligation, since_ns = find_open_obligation(log, self._slumps)
         if wait.catch_up:
-            if stake not in {Stake.PROMISE, Stake.RECOVERY}:
+            if not obligation.is_binding:
                 self._end(now_ns, is_met=False)
             self._announce(wait, "the replicas to catch up")
             return
         is_sick = bool(wait.fault_id) and makes_leader_sick(log.fault_by_id(wait.fault_id))
-        if stake is Stake.CAVEAT and not is_sick:
+        if not (obligation.can_fail_run or is_sick):
             self._end(now_ns, is_met=False)
             return
         awaited = (
@@ -243,7 +243,7 @@ class Demands:
         waited_ns = now_ns - max(wait.start_ns, min(since_ns, wait.start_ns + log.max_outage_ns))
         if waited_ns < log.max_outage_ns + compute_client_margin_ns(log):
             return
-        if stake is Stake.PROMISE and not log.recovery.declared_timeout_seconds:
+        if obligation.needs_overtime:
             symptom = describe_symptom(log, "an outage", now_ns - waited_ns)
             if waited_ns < log.longest_wait_ns and not is_known_wait(log, symptom):
                 return

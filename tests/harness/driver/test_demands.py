@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from splitbrain.harness.analysis.live_rules import Stake
+from splitbrain.harness.analysis.obligations import Obligation, Stake
 from splitbrain.harness.cluster import FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
@@ -23,7 +23,7 @@ def test_replica_that_stays_behind_is_not_said_to_have_needed_an_update(monkeypa
     before = Mock(is_done=False, has_difference=True)
     after = Mock(is_done=True, is_complete=True, finding=finding)
     monkeypatch.setattr(module, "CatchUp", Mock(side_effect=[before, after]))
-    monkeypatch.setattr(module, "find_stake", lambda *_: (Stake.PROMISE, 0))
+    monkeypatch.setattr(module, "find_open_obligation", lambda *_: (Obligation(Stake.PROMISE), 0))
     log = RunLog(plan=PLAN, schedule=(), faults=Faults(types=()), times=Times(baseline_end_ns=0, faults_end_ns=0))
     demands = Demands(log, Mock(missing_updates=0, unread_nodes=set()), Mock())
     demands.compare_replicas = Mock()
