@@ -9,6 +9,8 @@ be in PATH too.
 
 from __future__ import annotations
 
+import re
+import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
@@ -18,6 +20,7 @@ from splitbrain.harness.adapters.api import Node, OutcomeUnknown, System
 from splitbrain.harness.adapters.protocols.operations import SupportsWorkQueue
 
 HEARTBEAT_SECONDS = 5  # This is the shortest heartbeat interval that RabbitMQ recommends.
+FIRST_KHEPRI_VERSION = (4, 2)  # New clusters of earlier versions keep their metadata in Mnesia.
 
 # By default, RabbitMQ 4 drops a message that was delivered 20 times without an acknowledgement. The checker would
 # report that as a lost message, so raise the limit. A huge number is used instead of -1 ("unlimited"), because RabbitMQ
@@ -58,8 +61,20 @@ class RabbitMQ(System, SupportsWorkQueue):
 
     @property
     def survives_minority_loss(self) -> bool:  # type: ignore[override]
-        """A quorum queue has three members by default. Of more nodes, a minority can hold two of them."""
-        return bool(self.settings.get("node_count", 0) <= 3)
+        """A quorum queue has three members by default. Of more nodes, a minority can hold two of them.
+
+        With Mnesia, a majority does not suffice: once all nodes were down, they wait for the one that stopped last
+        (rabbitmq.com/docs/clustering, "Restarting Cluster Nodes").
+        """
+        return bool(self.settings.get("has_khepri") and self.settings.get("node_count", 0) <= 3)
+
+    def prepare(self) -> Mapping[str, Any]:
+        """The server of a container is out of reach here, so it is taken to use Mnesia."""
+        if self.settings.get("cluster") != "local":
+            return {}
+        script = FIND_SERVER + PRINT_VERSION
+        output = subprocess.run(["/bin/sh", "-c", script], capture_output=True, text=True, check=False).stdout
+        return {"has_khepri": tuple(map(int, re.findall(r"\d+", output))) >= FIRST_KHEPRI_VERSION}
 
     def environment(self, node: Node) -> Mapping[str, str]:
         return {

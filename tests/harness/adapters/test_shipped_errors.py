@@ -373,6 +373,29 @@ def test_rabbitmq_starts_the_server_in_path_and_reports_its_version(import_adapt
         assert subprocess.check_output(command, env=environment, text=True, timeout=TIMEOUT_SECONDS) == output
 
 
+@pytest.mark.parametrize(
+    "version, cluster, node_count, is_promised",
+    [
+        ("4.2.0", "local", 3, True),
+        ("4.10.1", "local", 3, True),
+        ("4.2.0", "local", 5, False),
+        ("4.1.7", "local", 3, False),
+        ("3.10.8", "local", 3, False),
+        ("4.2.0", "docker", 3, False),
+    ],
+)
+def test_rabbitmq_promises_to_survive_a_minority_only_with_khepri(
+    version, cluster, node_count, is_promised, import_adapter, tmp_path, monkeypatch
+):
+    (tmp_path / "plugins" / f"rabbit_common-{version}").mkdir(parents=True)
+    (tmp_path / "sbin").mkdir()
+    (tmp_path / "sbin" / "rabbitmq-server").touch(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path / 'sbin'}:{os.environ['PATH']}")
+    adapter = configure(import_adapter("rabbitmq").RabbitMQ, cluster=cluster, node_count=node_count)
+    adapter.settings = {**adapter.settings, **adapter.prepare()}
+    assert adapter.survives_minority_loss is is_promised
+
+
 @pytest.mark.parametrize("settings, strategy", [({}, "pause_minority"), ({"partition_handling": "ignore"}, "ignore")])
 def test_rabbitmq_pauses_a_minority_by_default(
     settings: dict[str, str], strategy: str, import_adapter: Importer, node: Node
