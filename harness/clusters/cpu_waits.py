@@ -2,13 +2,17 @@
 
 The kernel counts that for each thread, in /proc/PID/task/TID/schedstat. It includes the time in which a cgroup's quota
 was used up, which the load average leaves out. A process that sleeps does not wait, however busy the machine is.
+
+The kernel does not say whether anything depends on a thread. One with a lower priority than Splitbrain's own does
+*background* work, and is left out. If only a few of a node's other threads have waited, they may do such work too, or
+else its whole recovery. That wait is *narrow*.
 """
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
@@ -16,6 +20,9 @@ from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.util.units import SECOND
 
 MIN_SHARE = 0.1  # Threads wait a little even on an idle machine.
+FEW_THREADS = 3
+MIN_NARROW_SHARE = 0.9  # of a node's waits
+CLIENTS = ""  # in place of a node's name
 
 
 class CpuWaitMeter:
@@ -37,7 +44,7 @@ class CpuWaitMeter:
         if start_ns is None:
             return None
         added_ns = {
-            name: [max(0, wait_ns - earlier.get(thread, 0)) for thread, wait_ns in own.items()]
+            name: [max(0, ns - earlier.get(thread, 0)) for thread, ns in own.items() if not _is_background(thread)]
             for name, own in threads.items()
         }
         # A wait is counted when it ends, so it may have begun before the previous sample.
@@ -49,12 +56,30 @@ class CpuWaitMeter:
         waits_ns = {name: max([min(sum(own), busy_ns), *own]) for name, own in added_ns.items()}
         shares = {name: round(ns / length_ns, 2) for name, ns in waits_ns.items() if ns >= MIN_SHARE * length_ns}
         own_share = self._compute_own_share(cpu_seconds, (now_ns - start_ns) / SECOND, all_ticks - idle_ticks)
-        return CpuWait(now_ns - length_ns, now_ns, shares, round(own_share, 2)) if shares else None
+        narrow = tuple(name for name in shares if name != CLIENTS and _is_narrow(added_ns[name]))
+        return CpuWait(now_ns - length_ns, now_ns, shares, round(own_share, 2), narrow) if shares else None
 
     def _compute_own_share(self, cpu_seconds: float, seconds: float, busy_ticks: int) -> float:
         """Idle time is nobody's. A run that fills a quota of less than one core would not overload a real machine."""
         used_seconds = min(self._cores * seconds, busy_ticks / os.sysconf("SC_CLK_TCK") or math.inf)
         return min(1.0, cpu_seconds / (seconds if self._cores < 1 else used_seconds))
+
+
+def _is_background(thread: int) -> bool:
+    """Nodes inherit the priority of a Splitbrain that runs under `nice` or `chrt`, and that makes no thread special."""
+    try:
+        is_idle = os.sched_getscheduler(thread) & ~os.SCHED_RESET_ON_FORK == os.SCHED_IDLE
+        nice = os.getpriority(os.PRIO_PROCESS, thread)
+    except OSError:
+        return False
+    own_nice = os.getpriority(os.PRIO_PROCESS, 0)
+    return nice > max(0, own_nice) or (is_idle and os.sched_getscheduler(0) != os.SCHED_IDLE)
+
+
+def _is_narrow(waits_ns: Sequence[int]) -> bool:
+    """Takes all threads of a node. More than half of them are not a few."""
+    longest_ns = sorted(waits_ns, reverse=True)[: min(FEW_THREADS, len(waits_ns) // 2)]
+    return sum(longest_ns) >= MIN_NARROW_SHARE * sum(waits_ns)
 
 
 def _read_idle_and_all_ticks() -> tuple[int, int]:

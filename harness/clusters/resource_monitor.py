@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.clusters.cpu_waits import CpuWaitMeter
+from splitbrain.harness.clusters.cpu_waits import CLIENTS, CpuWaitMeter
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.memory_limits import resident_bytes
 from splitbrain.harness.process.tree import descendant_pids
@@ -57,7 +57,7 @@ class ResourceMonitor:
             pids = {name: node.runtime.process_ids() for name, node in self._nodes.items()}
             earlier, cpu_seconds = cpu_seconds, read_run_cpu_seconds(set().union(*pids.values(), self._client_pids))
             used_seconds = sum(max(0, seconds - earlier.get(pid, 0)) for pid, seconds in cpu_seconds.items())
-            if wait := meter.sample(self._now_ns(), {**pids, "": self._client_pids}, used_seconds):
+            if wait := meter.sample(self._now_ns(), {**pids, CLIENTS: self._client_pids}, used_seconds):
                 self._on_wait(wait)
             for name, own in pids.items():
                 if rss_bytes := sum(map(resident_bytes, own)):

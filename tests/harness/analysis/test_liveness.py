@@ -415,6 +415,13 @@ def test_busy_machine_explains_a_late_restart_only_if_that_node_has_waited(waiti
     assert [each.rule for each in analysis.findings if each.is_failure] == failures
 
 
+def test_late_restart_is_unexplained_if_only_a_few_threads_have_waited():
+    log = record(Store(fail_at_n2(unreachable, end=HEAL_SECONDS + 5), port_seconds=5))
+    set_load(log, lambda _: 4.0, nodes=["n2"])
+    log.machine.cpu_waits = [replace(each, narrow=("n2",)) for each in log.machine.cpu_waits]
+    assert [(each.rule, each.outcome) for each in analyze_run(log).findings] == [("slow", "inconclusive")]
+
+
 @pytest.mark.parametrize("stall_seconds, failures", [(1, ["slow"]), (14, []), (21, []), (28, ["slow"])])
 def test_stall_explains_a_late_restart_only_if_it_was_near(stall_seconds, failures):
     log = record(Store(fail_at_n2(unreachable, start=19, end=25), 5), (kill(19, 20),), seconds=34)
