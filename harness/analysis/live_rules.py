@@ -13,13 +13,15 @@ from splitbrain.harness.analysis.pass_criteria import (
 )
 from splitbrain.harness.analysis.review.failed_starts import list_failed_starts, should_abandon
 from splitbrain.harness.analysis.review.node_exits import NodeExits
-from splitbrain.harness.analysis.service import MIN_JOINT_ANSWERS
+from splitbrain.harness.analysis.review.slowdowns import measure_wait_ns
+from splitbrain.harness.analysis.service import MIN_JOINT_ANSWERS, Service
 from splitbrain.harness.analysis.slumps import Slump, SlumpDetector
 
 __all__ = [
     "MIN_JOINT_ANSWERS",
     "NodeExits",
     "PassCriterion",
+    "Service",
     "Slump",
     "SlumpDetector",
     "check_enough_ops_succeeded_before_faults",
@@ -28,5 +30,6 @@ __all__ = [
     "has_missing_aimed_fault",
     "has_recovered_late",
     "list_failed_starts",
+    "measure_wait_ns",
     "should_abandon",
 ]

@@ -22,7 +22,7 @@ class Extent(Enum):
     CLUSTER = auto()  # anything, as far as its check can tell
     READS = auto()  # the final reads: all of them, or those at its node or of its keys
     UPDATES = auto()  # of its workloads
-    SERVICE = auto()  # the usual share of the requests in its slump
+    SERVICE = auto()  # the usual share of the requests in its slump or collapse
     KEY = auto()  # the updates of its key
     PORT = auto()  # Its nodes accepted no connection.
     MEMBERSHIP = auto()  # a change of members, which needs every node
@@ -60,6 +60,10 @@ class Outage:
     @property
     def length_ns(self) -> int:
         return self.end_ns - self.start_ns
+
+    @property
+    def is_collapse(self) -> bool:
+        return self.absence is not None and self.extent is Extent.SERVICE
 
     def holds_without(self, is_explained: Callable[[Reply], bool]) -> bool:
         rest = [reply for reply in self.replies if not is_explained(reply)]

@@ -112,6 +112,16 @@ def iter_pauses(
     yield cut_pause()
 
 
+def list_idle_ends_ns(requests: Iterable[Reply], min_idle_ns: int) -> list[int]:
+    """Returns the invocations before which none of these requests had been open for that long."""
+    ends_ns, open_until_ns = [], 0
+    for request in sorted(requests, key=lambda each: each.invoked_ns):
+        if request.invoked_ns > open_until_ns + min_idle_ns:
+            ends_ns.append(request.invoked_ns)
+        open_until_ns = max(open_until_ns, request.completed_ns)
+    return ends_ns
+
+
 def _select_inside(requests: Iterable[Reply], start_ns: int, end_ns: int) -> Iterator[Reply]:
     """Another fault may have failed a request that was sent before the period.
 

@@ -204,8 +204,10 @@ class SlumpDetector:
                 self._add(Service(kind.is_read, node=each.node), each, is_baseline=not reply.period.start_ns)
 
     def has_served_reads(self, node: str) -> bool:
+        return self.has_served(Service(is_read=True, node=node))
+
+    def has_served(self, service: Service) -> bool:
         self.take_batch()
-        service = Service(is_read=True, node=node)
         return self._has_served(
             service, Share(self._answered[service], self._answered[service] + self._failed[service])
         )

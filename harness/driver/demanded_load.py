@@ -11,7 +11,7 @@ from itertools import cycle
 
 from splitbrain.harness.cluster import Completion
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.record.answers import is_normal_rejection, list_proving_updates
+from splitbrain.harness.record.answers import classify_answer, is_normal_rejection, list_proving_updates
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
@@ -39,6 +39,7 @@ class DemandedLoad:
         self._next_writer = cycle(self._writers)
         self._readers: Collection[str] = ()
         self._is_offer = False
+        self._only_node: str | None = None  # whose own answer the demand for updates needs
         self._open: dict[int, bool] = {}  # whether each worker's request is a read
         self._patient_worker: int | None = None
         self._since_ns = self._due_ns = self._failure_count = 0
@@ -47,8 +48,14 @@ class DemandedLoad:
         """Replaces an earlier demand for updates. Those of an offer count once they are sent."""
         self._writers = self._select_reachable(nodes) or self._select_reachable(() if is_offer else self._clients)
         self._next_writer, self._is_offer = cycle(self._writers), is_offer
+        self._only_node = None
         self.missing_updates = count if self._writers and (self._mix or not is_offer) else 0
         self._since_ns, self._due_ns, self._failure_count = now_ns, 0, 0
+
+    def demand_update_at(self, node: str, now_ns: int) -> None:
+        """Only that node's answer counts. Recorded operations may lack such an update, so they need none."""
+        self.demand_updates((node,), int(self._mix is not None), now_ns)
+        self._only_node = node
 
     def demand_reads(self, nodes: Collection[str], readers: Collection[str], now_ns: int) -> None:
         """Each node gets a read, and those of `readers` get reads until they answer one."""
@@ -80,7 +87,13 @@ class DemandedLoad:
                 if each.succeeded or each.names_other_node or each.node not in self._readers
             }
         elif self.missing_updates and not self._is_offer and invoked.f in list_proving_updates(workload):
-            self.missing_updates -= completed.type == "ok" or is_normal_rejection(workload, completion.attempts)
+            if self._only_node:
+                own = [each for each in completion.attempts if each.node == self._only_node]
+                self.missing_updates -= any(
+                    each.succeeded or classify_answer(workload, invoked.f, each) for each in own
+                )
+            else:
+                self.missing_updates -= completed.type == "ok" or is_normal_rejection(workload, completion.attempts)
 
     def next_invocation(self, now: int, free: Sequence[int]) -> Invocation | None:
         if self._open:  # An invocation may have been skipped.

@@ -1,7 +1,9 @@
 """Keeps the faults as they are until the store has met a *demand*: it serves updates, or its nodes pass a check.
 
 In a *check*, the usual load pauses until the nodes hold the same data, if the adapter has `local_state`. Then each node
-must serve reads, if all have done so before. Those come last, since a read that goes through the log would end a lag.
+must serve reads, if all have done so before. Those come later, since a read that goes through the log would end a lag.
+Unless the load is quiet, the same then goes for updates.
+
 Scripts make demands (`harness/faults/compound/demands.py`). A search also makes one after some of its episodes, since
 the next restart might cure a node that is stuck. That is a *look*.
 
@@ -12,18 +14,27 @@ A healthy store meets a demand within a failover. Otherwise the wait depends on 
 | a caveat | a few failovers; under a sick leader, the recovery timeout | goes on |
 | unexplained, or for the final checks to judge | the recovery timeout | ends the load |
 | a violation | the recovery timeout, and the overtime if that is only the default | ends the load |
+
+The review does not count the time in which the run waited for a processor. So the loop waits that much longer, up to
+twice as long. Beyond that the store was starved, and more time would prove nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 
 import msgspec
 
 from splitbrain.harness.adapters.api import READ_AFTER_WRITE
-from splitbrain.harness.analysis.live_rules import MIN_JOINT_ANSWERS, SlumpDetector, find_open_obligation
+from splitbrain.harness.analysis.live_rules import (
+    MIN_JOINT_ANSWERS,
+    Service,
+    SlumpDetector,
+    find_open_obligation,
+    measure_wait_ns,
+)
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.config.load_variation import can_pause_load
 from splitbrain.harness.diagnosis.anomalies import LAG
@@ -82,13 +93,15 @@ class _Wait:
     catch_up: CatchUp | None = None
     has_compared: bool = False
     has_read: bool = False
+    writers: list[str] = field(default_factory=list)  # that have yet to be asked for an update of their own
+    writer: str = ""  # the one that is being asked
     has_probed: bool = False
     has_probed_lag: bool = False  # A replica was behind at the probe, and no finding reports that.
     is_announced: bool = False
 
 
 class Demands:
-    """The callbacks are those of `LoopState`."""
+    """The callbacks come from `LoopState` and the session of the cluster."""
 
     def __init__(self, log: RunLog, load: DemandedLoad, slumps: SlumpDetector) -> None:
         self.load = load
@@ -96,6 +109,7 @@ class Demands:
         self.print_message: Callable[[str], None] = lambda _message: None
         self.compare_replicas: Callable[[Sequence[str]], ReplicaComparison] | None = None
         self.now_ns: Callable[[], int] = lambda: 0
+        self.record_cpu_waits: Callable[[], None] = lambda: None  # Otherwise the log gets them after the run.
         self._log, self._slumps = log, slumps
         self._wait: _Wait | None = None
         self._is_fault_quiet = False
@@ -181,7 +195,9 @@ class Demands:
     def _begin_next_part(self, wait: _Wait, now_ns: int) -> None:
         plan, compare, nodes = self._log.plan, self.compare_replicas, wait.demand.nodes
         can_pause = can_pause_load(plan) and not self._log.expected.replays_operations
-        if not wait.demand.checks_nodes or wait.has_read:
+        if wait.writers:
+            self._demand_update_at_next_node(wait, now_ns)
+        elif not wait.demand.checks_nodes or wait.has_read:
             self._end(now_ns, is_met=True)
         elif compare and can_pause and plan.promises != READ_AFTER_WRITE and not wait.has_compared:
             groups = [[node for node in role.nodes if node in nodes] for role in plan.topology.roles]
@@ -199,10 +215,23 @@ class Demands:
             self._extra_read_rounds -= 1
         else:
             wait.has_read = True
+            wait.writers = self._list_writers(nodes)
         if not is_whole:
             self._spared_readers.update(node for node in nodes if node not in readers)
         self.load.demand_reads(nodes, readers, now_ns)
         self._restart(wait, now_ns)
+
+    def _list_writers(self, nodes: Sequence[str]) -> list[str]:
+        """Quiet steps depend on the exact number of updates."""
+        if self._is_fault_quiet or not self._has_updates:
+            return []
+        return [node for node in nodes if self._slumps.has_served(Service(is_read=False, node=node))]
+
+    def _demand_update_at_next_node(self, wait: _Wait, now_ns: int) -> None:
+        wait.writer = wait.writers.pop()
+        self.load.demand_update_at(wait.writer, now_ns)
+        self._restart(wait, now_ns)
+        wait.review_ns = now_ns + self._patience_ns
 
     def _end_catch_up(self, wait: _Wait, catch_up: CatchUp, now_ns: int) -> None:
         """A replica may depend on a node that is out, unless the adapter promises otherwise."""
@@ -236,12 +265,14 @@ class Demands:
         if not (obligation.can_fail_run or is_sick):
             self._end(now_ns, is_met=False)
             return
-        awaited = (
-            "an update" if self.load.missing_updates else f"a read at {join_with_and(sorted(self.load.unread_nodes))}"
-        )
+        awaited = self._name_awaited(wait)
         self._announce(wait, awaited)
         waited_ns = now_ns - max(wait.start_ns, min(since_ns, wait.start_ns + log.max_outage_ns))
-        if waited_ns < log.max_outage_ns + compute_client_margin_ns(log):
+        needed_ns = log.max_outage_ns + compute_client_margin_ns(log)
+        if obligation.can_fail_run:
+            self.record_cpu_waits()
+            needed_ns += min(needed_ns, round(measure_wait_ns(log, now_ns - waited_ns, now_ns)))
+        if waited_ns < needed_ns:
             return
         if obligation.needs_overtime:
             symptom = describe_symptom(log, "an outage", now_ns - waited_ns)
@@ -251,6 +282,11 @@ class Demands:
         if not is_sick:
             log.ending.missed_demand = f"Splitbrain had waited {waited_ns / SECOND:.0f} s for {awaited}"
         self._end(now_ns, is_met=False)
+
+    def _name_awaited(self, wait: _Wait) -> str:
+        if not self.load.missing_updates:
+            return f"a read at {join_with_and(sorted(self.load.unread_nodes))}"
+        return f"an update at {wait.writer}" if wait.writer else "an update"
 
     def _may_have_new_leader(self) -> bool:
         """Returns whether no update is known to have succeeded since the last election."""

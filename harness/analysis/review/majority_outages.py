@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from splitbrain.harness.analysis.collapses import may_be_slowness
 from splitbrain.harness.analysis.majorities import MajorityPeriod
-from splitbrain.harness.analysis.majority_outages import MajorityService
+from splitbrain.harness.analysis.majority_service import MajorityService
 from splitbrain.harness.analysis.obligations import ADVICE_PROMISE, PROMISE, Stake
 from splitbrain.harness.analysis.outages import MIN_WAITED_SHARE, Absence, Outage
 from splitbrain.harness.analysis.pauses import Pause
@@ -94,9 +95,14 @@ def doubt_promise(log: RunLog, outage: Outage) -> str | None:
 
 
 def doubt_rejections(_log: RunLog, outage: Outage) -> str | None:
-    if may_be_conflicts(outage.replies):
+    if not outage.is_collapse and may_be_conflicts(outage.replies):
         return "the rejections may be conflicts; the adapter can mark those with RolledBack or CasMismatch"
     return None
+
+
+def doubt_slowness(_log: RunLog, outage: Outage) -> str | None:
+    """No guarantee limits latency."""
+    return "the store may only have become slower" if outage.is_collapse and may_be_slowness(outage.replies) else None
 
 
 def _find_reason(outage: Outage, stake: Stake) -> str | None:

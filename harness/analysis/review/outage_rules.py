@@ -16,6 +16,7 @@ from splitbrain.harness.analysis.review import majority_outages
 from splitbrain.harness.analysis.review.slowdowns import (
     describe_stall,
     doubt_delay,
+    doubt_timeouts,
     explain_by_stall,
     explain_delay,
     explain_timeouts,
@@ -91,6 +92,9 @@ def _blame_machine(log: RunLog, outage: Outage) -> str | None:
 
 
 def _blame_machine_for_timeouts(log: RunLog, outage: Outage) -> str | None:
+    """A starved store also refuses requests, since it keeps electing. So any collapse counts."""
+    if outage.is_collapse:
+        return explain_timeouts(log, outage.start_ns, outage.end_ns)
     if not (outage.slump and _doubt_slowness(log, outage)):
         return None
     return explain_timeouts(log, outage.start_ns, outage.end_ns, has_coped=outage.slump.usual == outage.slump.seen)
@@ -182,7 +186,8 @@ def _doubt_external_cluster(log: RunLog, outage: Outage) -> str | None:
 def _doubt_machine(log: RunLog, outage: Outage) -> str | None:
     if outage.length_ns <= 0:
         return None
-    return describe_stall(log) or doubt_delay(log, outage.start_ns, outage.end_ns, log.max_outage_ns)
+    doubt = describe_stall(log) or doubt_delay(log, outage.start_ns, outage.end_ns, log.max_outage_ns)
+    return doubt or (doubt_timeouts(log, outage.start_ns, outage.end_ns) if outage.is_collapse else None)
 
 
 def _doubt_faults(log: RunLog, outage: Outage) -> str | None:
@@ -228,6 +233,8 @@ MAJORITY_RULES = (
     Rule("control", Level.EXCUSED, majority_outages.find_failed_control),
     Rule("not-promised", Level.EXCUSED, majority_outages.find_missing_promise),
     Rule("machine", Level.SHORTFALL, _blame_machine),
+    Rule("machine", Level.SHORTFALL, _blame_machine_for_timeouts),
+    Rule("slowness", Level.UNEXPLAINED, majority_outages.doubt_slowness),
     Rule("conflicts", Level.UNEXPLAINED, majority_outages.doubt_rejections),
     Rule("adapter-errors", Level.UNEXPLAINED, _doubt_adapter),
     Rule("not-promised", Level.UNEXPLAINED, majority_outages.doubt_promise),

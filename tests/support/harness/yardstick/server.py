@@ -15,6 +15,7 @@ import json
 import os
 import resource
 import signal
+import socket
 import sys
 import threading
 import time
@@ -26,6 +27,7 @@ from raft import COMMIT_SECONDS, HEARTBEAT_SECONDS, MAX_BATCH, Raft, Refused
 ONSET = 100  # Behaviours that need no fault begin at this index of the log, after about 3 s of load.
 BRIEF_SECONDS = 1.5  # well within the recovery timeout
 LONG_SECONDS = 12  # far beyond it
+SERVING_SECONDS = {"serves-in-bursts": 0.15, "stutters": 1.2}  # of every two, while a peer is down
 
 BEHAVIOUR, FOLDER, ADDRESS, *PEERS = sys.argv[1:]
 IS_FIRST_NODE = min(PEERS) > ADDRESS
@@ -91,6 +93,15 @@ class Node(Raft):
     @property
     def has_served(self):
         return len(self.log) > 10
+
+    def misses_peer(self):
+        """Returns whether the port of some peer is closed."""
+        try:
+            for peer in PEERS:
+                socket.create_connection(peer.split(":"), 1).close()
+        except OSError:
+            return True
+        return False
 
     def can_vote(self):
         if shows("slow-election", when=self.has_served and time.monotonic() < self.applied_at + 2):
@@ -216,6 +227,8 @@ def route(steps):
         raise Refused("not the leader")
     if shows("followers-redirect"):
         return 503, {"error": "not the leader", "leader": leader}
+    if BEHAVIOUR == "forwards-no-updates" and shows(BEHAVIOUR, when=steps[0][0] != "r" and node.misses_peer()):
+        raise Refused("the queue for forwarding is full")
     return post(leader, "/forwarded", steps, COMMIT_SECONDS + 1)
 
 
@@ -237,6 +250,8 @@ def fail_update(f, key):
         raise Refused("read-only")
     if shows("briefly-read-only-leader", when=node.has_failed_over and now < node.elected_at + BRIEF_SECONDS):
         raise Refused("read-only")
+    if now % 2 > SERVING_SECONDS.get(BEHAVIOUR, 2) and shows(BEHAVIOUR, when=node.misses_peer()):
+        raise Refused("waiting for a peer")
     if shows("many-conflicts", when=node.has_failed_over and number % 5):
         return 409, {"error": "conflict"}
     is_failed = (
