@@ -45,10 +45,12 @@ def find_open_obligation(log: RunLog, slumps: SlumpDetector) -> tuple[Obligation
     if period is None:
         calm = next((each for each in list_calm_periods(log) if each.end_ns == NEVER_NS), None)
         return (Obligation(Stake.RECOVERY), calm.restart_ns) if calm else (Obligation(Stake.NOT_JUDGED), 0)
-    pauses = [
-        served.find_longest_pause(period, each) for each in (UPDATES, *served.list_node_services(period, is_read=True))
-    ]
-    was_served = served.has_served_without(period, [reply for pause in pauses for reply in pause.failures])
+    services = (UPDATES, *served.list_node_services(period, is_read=True))
+    failures = [reply for each in services for reply in served.find_longest_pause(period, each).failures]
+    was_served = served.has_served_without(period, failures) or any(
+        served.has_served_keys_without(period, served.find_longest_pause(period, each).failures)
+        for each in served.list_node_services(period, is_read=False)
+    )
     return find_obligation(log, period, was_served=was_served), period.start_ns
 
 
@@ -81,7 +83,7 @@ def _check_period(log: RunLog, served: MajorityService, period: MajorityPeriod) 
         yield _make_collapse(log, served, period, collapse)
     for service, pause in _iter_node_outages(log, served, period, is_read=False):
         is_alone = service.node not in unread_nodes and served.has_served_updates(period, *pause.unserved)
-        if is_alone and served.is_beyond_chance(pause, service):
+        if is_alone and served.is_beyond_chance(period, pause, service.node):
             yield _make_outage(log, served, period, pause, service)
 
 
@@ -107,7 +109,7 @@ def _make_outage(
         part, subject = READS_PART, f"{node} served no read"
     elif node:
         part, subject = UPDATES_PART, f"{node} served no update"
-        was_served = was_served and not served.may_be_lost_shard(period, requests)
+        was_served = served.has_served_keys_without(period, requests)
     headline = f"{subject} for {pause.unserved_ns / SECOND:.0f} s while {condition}"
     finding = Finding(
         Outcome.VIOLATION,
@@ -149,7 +151,7 @@ def _make_collapse(log: RunLog, served: MajorityService, period: MajorityPeriod,
         at_ns=end_ns,
         window_ns=(start_ns, end_ns),
     )
-    was_served = served.has_served_without(period, failures) and not served.may_be_lost_shard(period, failures)
+    was_served = served.has_served_keys_without(period, failures)
     return Outage(
         finding,
         Extent.SERVICE,

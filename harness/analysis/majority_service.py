@@ -21,7 +21,7 @@ from splitbrain.harness.analysis.majorities import (
 )
 from splitbrain.harness.analysis.pauses import Pause, iter_pauses, list_idle_ends_ns
 from splitbrain.harness.analysis.service import Reply, Service, ServiceLog
-from splitbrain.harness.analysis.slumps import Share
+from splitbrain.harness.analysis.slumps import SUSPICIOUS_CHANCE, Share
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import SECOND
@@ -73,10 +73,11 @@ class MajorityService:
         is_seen = absence in self._served_keys or absence in self._log.expected.served_absences
         return is_seen and (len(keys) >= MIN_FAILED_KEYS or not keys.isdisjoint(self._served_keys.get(absence, ())))
 
-    def may_be_lost_shard(self, period: MajorityPeriod, failures: Sequence[Reply]) -> bool:
-        """Returns whether most of the failures had a key of which no update has succeeded in that period."""
+    def has_served_keys_without(self, period: MajorityPeriod, failures: Sequence[Reply]) -> bool:
+        """Is stricter, for failures beside successes: keys that never worked in the period may be on a lost shard."""
         keys = set(self._list_served_keys(period))
-        return 2 * sum(keys.issuperset(each.keys) for each in failures) <= len(failures)
+        has_served_most = 2 * sum(keys.issuperset(each.keys) for each in failures) > len(failures)
+        return has_served_most and self.has_served_without(period, failures)
 
     def find_longest_pause(self, period: MajorityPeriod, service: Service = UPDATES) -> Pause:
         return max(self._list_pauses(period, service), key=attrgetter("length_ns"))
@@ -94,10 +95,13 @@ class MajorityService:
             return None
         return find_collapse(replies, self._get_usual(is_read=is_read), self._find_home, timeout_ns)
 
-    def is_beyond_chance(self, pause: Pause, service: Service) -> bool:
-        """A node that fails some requests without faults too may fail a few in a row."""
-        usual = self._get_usual(is_read=service.is_read).measure_at(service.node)
-        return pause.is_hang or Share(0, len(pause.failures)).is_below(usual)
+    def is_beyond_chance(self, period: MajorityPeriod, pause: Pause, node: str) -> bool:
+        """A node may fail a few updates in a row if it fails some without faults too, or if all nodes now fail many."""
+        start_ns, end_ns = pause.unserved
+        others = [each for each in self._select_requests(period, is_read=False) if each.node != node]
+        at_others = Share.of([each for each in others if start_ns <= each.invoked_ns <= end_ns])
+        usual, own = self._get_usual(is_read=False).measure_at(node), Share(0, len(pause.failures))
+        return pause.is_hang or (own.is_below(usual) and own.is_below(at_others, SUSPICIOUS_CHANCE))
 
     def has_served_updates(self, period: MajorityPeriod, start_ns: int, end_ns: int) -> bool:
         return any(each.is_ok and start_ns < each.completed_ns < end_ns for each in self._select(period, UPDATES))

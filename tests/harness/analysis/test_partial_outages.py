@@ -51,6 +51,22 @@ def fail_when(condition, make_attempt=error, kinds=UPDATES):
     )
 
 
+def thin_out(log, is_affected, interval_seconds):
+    """During the fault, keeps only one of these requests in each interval."""
+    dropped, due_ns = set(), 0
+    for event in log.history:
+        if event["type"] == "invoke" and START <= event["t"] / SECOND < END and is_affected(event):
+            if event["t"] < due_ns:
+                dropped.add(event["op"])
+            else:
+                due_ns = event["t"] + interval_seconds * SECOND
+    return replace(log, history=[each for each in log.history if each["op"] not in dropped])
+
+
+def is_update_from_n3(event):
+    return event["f"] in UPDATES and NODES[event["worker"] % len(NODES)] == "n3"
+
+
 def timeout(node):
     return error(node, "timeout")
 
@@ -109,13 +125,21 @@ def test_later_calm_stands_in_for_a_missing_baseline():
         fail_updates(0.8, start=0, end=99),
         fail_when(lambda _, __, seconds: START <= seconds < END and seconds % 3 < 1.5),
         fail_share(1, kinds=("cas",), start=0),
-        fail_share(0.95, rejection, ("cas",), START, END),
         fail_updates(0.95, lambda node: rejection(node, **{CONFLICT_FIELD: True})),
     ],
-    ids=["half", "brief", "as without faults", "elections", "never served", "possible conflicts", "conflicts"],
+    ids=["half", "brief", "as without faults", "elections", "never served", "conflicts"],
 )
 def test_lookalike_is_no_collapse(misbehave):
     assert not judge(run(misbehave))
+
+
+def test_rejections_that_may_be_conflicts_are_no_collapse():
+    reject = fail_share(0.9, rejection, ("transact",), START, END)
+
+    def misbehave(request, node, seconds):
+        return reject(request, node, seconds) if any(f != "r" for f, _, _ in request.value) else None
+
+    assert not judge(run(misbehave, workload="txn-list-append"))
 
 
 def test_lost_shard_is_no_failure_although_the_store_has_served_without_it():
@@ -215,6 +239,11 @@ def test_follower_owes_no_updates_if_only_the_leader_serves(make_refusal, leader
     assert not judge(run(serve_at_leader(make_refusal, lambda seconds: leaders[seconds > START + 1])))
 
 
+def test_clients_that_lose_their_time_at_the_node_that_is_out_show_no_collapse():
+    log = run(serve_at_leader(lambda node, _: refusal(node), lambda _: "n3"))
+    assert not judge(thin_out(log, is_update_from_n3, 1))
+
+
 def test_store_in_which_only_the_leader_serves_can_collapse():
     def leader_at(seconds):
         return "n1" if not START <= seconds < END or seconds % 1.5 < 0.15 else ""
@@ -288,6 +317,13 @@ def test_node_that_refuses_in_two_elections_has_no_outage(monkeypatch, has_visit
 )
 def test_node_that_answers_has_no_outage(make_attempt):
     assert not judge(run(StickyStore(fail_at_n3(make_attempt))))
+
+
+@pytest.mark.parametrize("usual_share, failures", [(0, {NODE_OUTAGE: "violation"}), (0.4, {})])
+def test_few_failures_at_a_node_count_only_if_it_usually_has_none(usual_share, failures):
+    draw = random.Random(1).random
+    is_failed = lambda _, node, at: node == "n3" and at > 1.5 and (5 <= at < 8.5 or draw() < usual_share)  # noqa: E731
+    assert judge(thin_out(run(fail_when(is_failed)), is_update_from_n3, 0.7)) == failures
 
 
 def test_node_that_serves_nothing_has_one_outage():
