@@ -60,7 +60,8 @@ from splitbrain.harness.analysis.durability import evaluate_durability_criteria,
 from splitbrain.harness.analysis.history_findings import convert_verdict_to_findings, correct_responding_nodes
 from splitbrain.harness.analysis.late_recoveries import check_recoveries
 from splitbrain.harness.analysis.liveness import check_early_end, check_end, find_obstacle
-from splitbrain.harness.analysis.majority_outages import MajorityService, check_majorities
+from splitbrain.harness.analysis.majority_outages import check_majorities
+from splitbrain.harness.analysis.majority_service import MajorityService
 from splitbrain.harness.analysis.missed_cuts import evaluate_cut_criteria
 from splitbrain.harness.analysis.outages import Outage
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria

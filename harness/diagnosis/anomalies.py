@@ -171,6 +171,8 @@ _OF_NODES = (
     AnomalyType("liveness/outage/without-follower", "no update succeeded while a follower was out"),
     AnomalyType("liveness/outage/without-node", "no update succeeded while a minority was out"),
     AnomalyType("liveness/outage/reads", "a node served no reads while another was out"),
+    AnomalyType("liveness/outage/updates", "a node served no updates while another was out"),
+    AnomalyType("liveness/outage/collapse", "the service all but stopped while a minority was out"),
     AnomalyType("liveness/outage/hung-disk", "no update succeeded while the leader's disk hung"),
     AnomalyType("liveness/outage/deaf-leader", "no update succeeded while the leader could send but not receive"),
     AnomalyType("liveness/slow", "the cluster recovered too slowly"),

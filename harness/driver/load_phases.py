@@ -24,6 +24,7 @@ from splitbrain.harness.driver.fault_injection import (
     inject_extra_fault_for_coverage,
     run_due_fault_actions,
 )
+from splitbrain.harness.driver.home_visits import begin_visit
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.operations import ANY_IDLE_WORKER, invoke_operation
 from splitbrain.harness.driver.polling import await_and_handle_cluster_events
@@ -37,6 +38,7 @@ from splitbrain.harness.record.fault_history import (
 from splitbrain.harness.search.read_only_failovers import has_two_leaders
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
+from splitbrain.workloads.load import Invocation
 
 # If no operation succeeds within this time after the last fault has ended, the cluster is considered stuck. The harness
 # then stops extending the run with extra faults.
@@ -71,7 +73,7 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
         is_read_only = isinstance(load, FailoverLoad) and load.is_read_only
         source = load if is_read_only else loop.inspector or (demands.load if demands else load)
         while invocation := source.next_invocation(now_ns, idle_workers):
-            invoke_operation(loop, invocation, _choose_first_node(loop, invocation.worker))
+            invoke_operation(loop, invocation, _choose_first_node(loop, invocation))
         update_progress_line(loop, now_ns, note)
         wake_at_ns = min(until_ns, source.next_due_ns(idle_workers), loop.fault_scheduler.next_due_ns)
         if demands:
@@ -79,12 +81,12 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
         await_and_handle_cluster_events(loop, loop.start_ns + wake_at_ns)
 
 
-def _choose_first_node(loop: LoopState, worker: int) -> str:
+def _choose_first_node(loop: LoopState, invocation: Invocation) -> str:
     """Keeps clients from sending updates to the leader that they knew before a read-only failover, also in a replay."""
+    worker = invocation.worker
     is_demanded = loop.demands and loop.demands.load.has_sent(worker)
-    if is_demanded or (
-        worker != ANY_IDLE_WORKER and any(map(has_two_leaders, loop.fault_scheduler.active_faults.values()))
-    ):
+    has_rival = worker != ANY_IDLE_WORKER and any(map(has_two_leaders, loop.fault_scheduler.active_faults.values()))
+    if is_demanded or has_rival or begin_visit(loop, invocation):
         return loop.home_node_of(loop.workers[worker])
     return ANY_NODE
 

@@ -20,6 +20,7 @@ are:
 | `probes.py` | updates that are not part of the load |
 | `polling.py` | waiting for the cluster, and dispatching its reports |
 | `operations.py` | invoking operations and recording their completions |
+| `home_visits.py` | sending updates to nodes that their clients have left |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
 | `fault_timing.py` | delaying and prolonging faults for a slow store |
 | `demands.py` | waiting until the store serves (`demanded_load.py`) and catches up (`catch_up.py`) |

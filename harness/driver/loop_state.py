@@ -107,6 +107,7 @@ class LoopState:
     most_steps: dict[str, int] = field(default_factory=dict)  # in a successful transaction, by workload
     binders: dict[str, Binder] = field(default_factory=dict)  # by workload
     invoked_ns: dict[int, int] = field(default_factory=dict)  # when each worker's latest operation was invoked
+    visited_ns: dict[str, int] = field(default_factory=dict)  # by node; see `home_visits.py`
     # These are the ids of the faults that have started and are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)
     # Faults that kill the leader wait here while the cluster has no leader. The keys are fault ids.

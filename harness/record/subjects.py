@@ -199,6 +199,7 @@ class CpuWait(msgspec.Struct, frozen=True, array_like=True):
     end_ns: int
     shares: dict[str, float]  # of that time, by node; "" stands for the clients
     own_share: float = 0.0  # of the processor time that the machine has used, which went to the run itself
+    narrow: tuple[str, ...] = ()  # the nodes of which only a few threads have waited
 
 
 class Machine(msgspec.Struct):

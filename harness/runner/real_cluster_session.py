@@ -83,6 +83,8 @@ class RealClusterSession:
         loop.end_load = self.cluster.end_load
         loop.continue_load = self.cluster.continue_load
         loop.reply_to_demand = self.cluster.reply_to_demand
+        if loop.demands:
+            loop.demands.record_cpu_waits = self._record_cpu_waits
         if loop.may_add_faults and loop.plan.varies_settings:
             detector = RareEffectDetector(self.cluster.nodes, self.cluster.backend.disks)
             loop.follow_ups = FollowUps(self._log, detector.take_effects, detector.count_syncs)
@@ -106,6 +108,13 @@ class RealClusterSession:
     def _outputs(self) -> dict[str, NodeOutput]:
         return {name: node.output for name, node in self.cluster.nodes.items()}
 
+    def _record_cpu_waits(self) -> None:
+        start_ns = self._log.times.start_ns
+        self._log.machine.cpu_waits = [
+            replace(each, start_ns=each.start_ns - start_ns, end_ns=each.end_ns - start_ns)
+            for each in self.cluster.cpu_waits
+        ]
+
     def record_state_before_shutdown(self) -> None:
         record_log_positions(self._log, self._outputs, self.cluster.now())
         if disks := self.cluster.backend.disks:
@@ -118,11 +127,7 @@ class RealClusterSession:
         """Records the last crashes, the waits for a processor, the restarts, the holds and the cluster's caveats."""
         record_shutdown_output(self._log, self._outputs)
         record_late_exits(self._log, self._folder, self.cluster.exit_events)
-        start_ns = self._log.times.start_ns
-        self._log.machine.cpu_waits = [
-            replace(each, start_ns=each.start_ns - start_ns, end_ns=each.end_ns - start_ns)
-            for each in self.cluster.cpu_waits
-        ]
+        self._record_cpu_waits()
         self._log.caveats += self.cluster.backend.list_caveats()
         self._log.faults.places = self.cluster.context.place_coverage.copy_added_counts()
         self._log.nodes.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())

@@ -11,7 +11,7 @@ from splitbrain.checker import rules
 from splitbrain.checker.fate.record import Anomaly, Event, Fate
 from splitbrain.checker.leases.anomalies import EXPIRED_EARLY
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
-from splitbrain.harness.analysis.majority_outages import OUTAGE_RULE, READS_PART
+from splitbrain.harness.analysis.majority_outages import OUTAGE_RULE, READS_PART, UPDATES_PART
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.faults.crashes.records import FIRST_START_RULE
@@ -257,9 +257,12 @@ def _build_node_incident(run: RunFiles, finding: Finding, node: str, at_ns: int)
 
 
 def _build_outage_incident(run: RunFiles, finding: Finding, end_ns: int) -> Incident:
+    if finding.window_ns:  # Some requests went on succeeding.
+        return Incident(Symptom.NO_PROGRESS, *finding.window_ns, finding.node, finding)
     successes = (each for each in reversed(run.operations) if each.type == "ok" and each.last_event_ns < end_ns)
-    if finding.part == READS_PART:
-        last_good = next((each for each in successes if each.is_read and each.node == finding.node), None)
+    if finding.part in {READS_PART, UPDATES_PART}:
+        is_read = finding.part == READS_PART
+        last_good = next((each for each in successes if each.is_read == is_read and each.node == finding.node), None)
     else:
         last_good = next((each for each in successes if not each.is_read), None)
     start_ns = last_good.start_ns if last_good else 0
