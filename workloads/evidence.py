@@ -9,6 +9,8 @@ clients, and may send a *substitute* in place of an operation. `overwrites.py` d
   request in flight can hide the loss of the last updates. Half of the reads follow the updates there.
 - **At a disturbance,** such as a kill, a restart or an election, the spare keys in use become *cold*: nothing updates
   them again. The generator's own keys get no blind update until they have been read.
+- **Once the faults are over,** each spare key whose last update had an unknown outcome is read, and updated again.
+  That *retest* finds a key that a crash has left locked.
 - **Now and then** an update moves to a cold key at once, so that every fault meets old data.
 - **After concurrent updates,** a cell that has come to rest is read once. Until then, either value would be right.
 
@@ -32,6 +34,9 @@ RESTING_UPDATES = 4  # for which a spare key rests
 SETTLING_UPDATES = 32  # after which a cell without further updates has come to rest
 # A spare key becomes cold after this many updates, so that its history stays easy to check.
 MAX_SPARE_UPDATES = 64
+PROMPT_RETEST_OPERATIONS = 2  # a read and an update
+MAX_RETEST_OPERATIONS = 8
+RETRY_PROBABILITY = 0.2  # A key counts as stuck only if the updates of others succeed meanwhile.
 UNKNOWN_OUTCOME_DIVISOR = 4  # of the updates that remain
 FOLLOWING_READ_PROBABILITY = 0.5
 COLD_INTERVAL_NS = 1_000_000_000
@@ -53,6 +58,7 @@ class _Spare:
     remaining_updates: int
     is_open: bool = False
     has_value: bool = False
+    retest_operations: int = 0
     last_number: int = 0
 
 
@@ -64,17 +70,20 @@ class _OpenOperation(NamedTuple):
 
 @dataclass
 class EvidenceGuard:
-    """Guards one workload. If updates cannot be moved, reads replace them, for at most `max_wait_ns`."""
+    """Guards one workload. An update that cannot be moved waits for a read, but at most for `max_wait_ns`."""
 
     overwrites: Overwrites
     rng: Random
     max_wait_ns: int
     is_at_risk: bool = False
+    is_calm: bool = True  # No fault is in force.
+    held_update: Op | None = None  # The mix offers it again, before it asks the generator.
 
     _cells: dict[str, dict[Any, _Cell]] = field(default_factory=dict)  # by the operations' key
     _spares: list[_Spare] = field(default_factory=list)  # those that are not cold, the least recently used first
     _spare_numbers: count[int] = field(init=False)
-    _moved_updates: list[Op] = field(default_factory=list)
+    _interrupted: dict[_Spare, None] = field(default_factory=dict)  # those that await a retest
+    _first_moves: dict[tuple[str, Any], Op] = field(default_factory=dict)  # by key and cell
     _recent_moves: deque[Op] = field(default_factory=lambda: deque(maxlen=RESTING_UPDATES))
     _due_reads: list[Op] = field(default_factory=list)
     _unsettled: deque[tuple[int, Any, _Cell]] = field(default_factory=deque)  # with the number of the racing update
@@ -89,13 +98,17 @@ class EvidenceGuard:
     def __post_init__(self) -> None:
         self._spare_numbers = count(FIRST_SPARE_NUMBER, self.overwrites.numbers_per_move)
 
+    @property
+    def has_retests(self) -> bool:
+        return bool(self._interrupted)
+
     def record_disturbance(self, now_ns: int) -> None:
         self._disturbed_ns = now_ns
         self._spares = [spare for spare in self._spares if not spare.is_open and not spare.last_number]
 
     def choose_substitute(self, op: Op, now_ns: int) -> Op | None:
         """Returns None if the generator's operation may be sent."""
-        self._chosen_spare = None
+        self._chosen_spare = self.held_update = None
         if self.overwrites.workload.is_read(op.f, op.value):
             self._substitute = self._choose_read()
         else:
@@ -115,26 +128,46 @@ class EvidenceGuard:
         return None
 
     def _protect_cells(self, update: Op, now_ns: int) -> Op | None:
-        known = self._cells.get(update.key, {})
-        cells = {name: known[name] for name in self.overwrites.list_written_cells(update, known) if name in known}
-        unread = [name for name, cell in cells.items() if cell.last_number and cell.known_ns < self._disturbed_ns]
-        reads = self.overwrites.build_reads(cells[unread[0]].update, unread) if unread else []
+        cells = self._find_cells(update)
+        reads = self._list_missing_reads(cells)
         if not self.overwrites.can_move:
-            return self.rng.choice(reads) if reads and now_ns < self._disturbed_ns + self.max_wait_ns else None
+            if not reads or now_ns >= self._disturbed_ns + self.max_wait_ns:
+                return None
+            self.held_update = update
+            return self.rng.choice(reads)
         self._request_reads(reads)
         if reads or (self.is_at_risk and any(cell.last_number or cell.open_updates for cell in cells.values())):
             return self._move(update, self._choose_spare(update))
-        is_cold_key_due = now_ns >= self._next_cold_ns and self._update_count >= self._next_cold_number
-        if is_cold_key_due and not self.overwrites.is_removal(update):
-            return self._move(update, _Spare(next(self._spare_numbers), remaining_updates=1))
-        return None
+        return None if self.overwrites.is_removal(update) else self._choose_extra_test(update, now_ns)
+
+    def _find_cells(self, update: Op) -> dict[Any, _Cell]:
+        known = self._cells.get(update.key, {})
+        return {name: known[name] for name in self.overwrites.list_written_cells(update, known) if name in known}
+
+    def _list_missing_reads(self, cells: dict[Any, _Cell]) -> list[Op]:
+        unread = [name for name, cell in cells.items() if cell.last_number and cell.known_ns < self._disturbed_ns]
+        return self.overwrites.build_reads(cells[unread[0]].update, unread) if unread else []
+
+    def _choose_extra_test(self, update: Op, now_ns: int) -> Op | None:
+        """Returns a step of a retest, or the update of a new cold key, if one is due."""
+        interrupted = self._interrupted if self.is_calm and not self.is_at_risk else ()
+        spare = next((spare for spare in interrupted if not spare.is_open), None)
+        if spare and (spare.retest_operations < PROMPT_RETEST_OPERATIONS or self.rng.random() < RETRY_PROBABILITY):
+            spare.retest_operations += 1
+            moved = self._move(update, spare)
+            return next(iter(self._list_missing_reads(self._find_cells(moved))), moved)
+        if now_ns < self._next_cold_ns or self._update_count < self._next_cold_number:
+            return None
+        self._next_cold_ns = now_ns + COLD_INTERVAL_NS
+        self._next_cold_number = self._update_count + MIN_UPDATES_PER_COLD_KEY
+        return self._move(update, _Spare(next(self._spare_numbers), remaining_updates=0))
 
     def _request_reads(self, reads: list[Op]) -> None:
         self._due_reads += [read for read in reads if read not in self._due_reads]
 
     def _choose_spare(self, update: Op) -> _Spare:
         """A removal prefers a key with a value, which the store could then bring back."""
-        self._spares = [spare for spare in self._spares if spare.remaining_updates]
+        self._spares = [spare for spare in self._spares if spare.remaining_updates > 0]
         rested_number = max(0, self._update_count - RESTING_UPDATES)
         free = [spare for spare in self._spares if not spare.is_open and spare.last_number <= rested_number]
         if not free:
@@ -147,40 +180,40 @@ class EvidenceGuard:
         self._chosen_spare = spare
         return self.overwrites.move(update, spare.number)
 
-    def record_invocation(self, op: Op, process: int, now_ns: int) -> None:
+    def record_invocation(self, op: Op, process: int) -> None:
         """Takes every operation of the workload, as it was before its binder saw it."""
         is_substitute = op is self._substitute
         spare, cells = self._chosen_spare if is_substitute else None, {}
-        if spare:
-            self._begin_move(op, spare, now_ns)
-        elif not self.overwrites.workload.is_read(op.f, op.value):
+        if not self.overwrites.workload.is_read(op.f, op.value):
             known = self._cells.setdefault(op.key, {})
             cells = {name: known.setdefault(name, _Cell(op)) for name in self.overwrites.list_written_cells(op, known)}
-        for cell in cells.values():
+        for name, cell in cells.items():
             cell.update, cell.has_raced = op, cell.open_updates > 0
             cell.open_updates += 1
+            if spare:
+                self._first_moves.setdefault((op.key, name), op)
+        if spare:
+            spare.is_open = True
+        if spare and spare in self._spares:
+            spare.remaining_updates -= 1
+            self._spares.sort(key=lambda each: each is spare)
         self._open[process] = _OpenOperation(is_substitute, cells, spare)
-
-    def _begin_move(self, update: Op, spare: _Spare, now_ns: int) -> None:
-        self._moved_updates.append(update)
-        spare.is_open = True
-        spare.remaining_updates -= 1
-        if spare in self._spares:
-            self._spares.remove(spare)
-            self._spares.append(spare)
-        else:
-            self._next_cold_ns = now_ns + COLD_INTERVAL_NS
-            self._next_cold_number = self._update_count + MIN_UPDATES_PER_COLD_KEY
 
     def record_completion(self, invoked: Op, result_type: str, invoked_ns: int) -> None:
         _, cells, spare = self._open.pop(invoked.process)
-        if self.overwrites.workload.is_read(invoked.f, invoked.value):
-            if result_type == "ok":
-                self._record_read(invoked, invoked_ns)
-            return
-        self._update_count += result_type == "ok"
+        if not self.overwrites.workload.is_read(invoked.f, invoked.value):
+            self._record_update(cells, result_type, invoked_ns)
+            if spare:
+                self._end_move(invoked, spare, result_type)
+        elif result_type == "ok":
+            self._record_read(invoked, invoked_ns)
         if spare:
-            self._end_move(invoked, spare, result_type)
+            spare.is_open = False
+            if spare.retest_operations >= MAX_RETEST_OPERATIONS:
+                self._interrupted.pop(spare, None)
+
+    def _record_update(self, cells: dict[Any, _Cell], result_type: str, invoked_ns: int) -> None:
+        self._update_count += result_type == "ok"
         for name, cell in cells.items():
             cell.open_updates -= 1
             if result_type == "ok":
@@ -196,8 +229,11 @@ class EvidenceGuard:
                 cell.known_ns = max(cell.known_ns, invoked_ns)
 
     def _end_move(self, update: Op, spare: _Spare, result_type: str) -> None:
-        spare.is_open, is_removal = False, self.overwrites.is_removal(update)
+        is_removal = self.overwrites.is_removal(update)
+        if result_type == "info":
+            self._interrupted[spare] = None
         if result_type == "ok":
+            self._interrupted.pop(spare, None)
             spare.last_number, spare.has_value = self._update_count, not is_removal
             self._recent_moves.append(update)
         elif spare.last_number:
@@ -214,6 +250,5 @@ class EvidenceGuard:
 
     def list_final_ops(self) -> list[Op]:
         """Returns those for the spare keys, of which the generator knows nothing."""
-        if not self._moved_updates:
-            return []
-        return self.overwrites.workload.final_ops((update.key, update.value) for update in self._moved_updates)
+        requests = [(update.key, update.value) for update in self._first_moves.values()]
+        return self.overwrites.workload.final_ops(requests) if requests else []

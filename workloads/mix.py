@@ -102,7 +102,10 @@ class WorkloadMix:
 
     def next_op(self, now: int, free: int) -> Op | None:
         name = self.racing_workload or self._draw_workload()
-        if self._settings[name].disabled_requests:
+        guard = self.guards.get(name)
+        if guard and guard.held_update:
+            op: Op | None = guard.held_update
+        elif self._settings[name].disabled_requests:
             op = self._draw_enabled_op(name, now, free)
         else:
             op = self._generators[name].next_op(now, free)
@@ -114,8 +117,9 @@ class WorkloadMix:
             # A user-defined workload may be a renamed copy of another workload. Its generator then still puts the
             # original name on each operation, so correct the name here.
             op = replace(op, workload=name)
-        if (guard := self.guards.get(name)) and (substitute := guard.choose_substitute(op, now)):
-            self.observe_dropped(op)
+        if guard and (substitute := guard.choose_substitute(op, now)):
+            if not guard.held_update:
+                self.observe_dropped(op)
             return substitute
         for key in op.list_keys():
             self._first_ops[name].setdefault(key, op)

@@ -82,6 +82,10 @@ class QueueOverwrites(Overwrites):
 class TransactionOverwrites(Overwrites):
     numbers_per_move = MAX_STEPS
 
+    def is_blind(self, update: Op) -> bool:
+        first_steps = {key: f for f, key, _ in reversed(update.value)}
+        return any(f != "r" for f in first_steps.values())
+
     def list_written_cells(self, update: Op, known: Collection[Any]) -> list[Any]:
         return update.list_written_keys()
 
@@ -103,7 +107,8 @@ class OrderedOverwrites(Overwrites):
 
     def is_blind(self, update: Op) -> bool:
         if update.f == "transaction":
-            return bool(self.list_written_cells(update, [WHOLE_KEY]))
+            unguarded = update.value.get("else" if "guards" in update.value else "then", ())
+            return any(step["f"] not in {"get", "scan"} for step in unguarded)
         return update.f != "compact" and update.value.get("if", {"exists": True}) == {"exists": True}
 
     def list_written_cells(self, update: Op, known: Collection[Any]) -> list[Any]:
@@ -123,8 +128,11 @@ class OrderedOverwrites(Overwrites):
         if "key" in request:
             request["key"] = PLAIN_KEYS[0]
         if "then" in request:
-            steps = zip(request["then"], PLAIN_KEYS, strict=False)
-            request["then"] = [{**step, "key": part} if "key" in step else step for step, part in steps]
+            keys = [step.get("key") for step in request["then"]]
+            request["then"] = [
+                {**step, "key": PLAIN_KEYS[keys.index(step["key"])]} if "key" in step else step
+                for step in request["then"]
+            ]
         return replace(update, key=_renumber(update.key, number).replace("/", "-"), value=request)
 
 

@@ -2,7 +2,8 @@
 
 An update counts if it was acknowledged before a node went down, and a read of its cell (`workloads/overwrites.py`)
 began after that node's restart, before any further update of the cell. Appends and increments stay visible after
-further updates. An element of a queue counts when it comes out. Locks, watches and timers keep nothing to read.
+further updates. An element of a queue counts when it comes out. Locks, watches and timers keep nothing to read, and
+it is unknown which earlier updates a read of a user's workload shows.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from typing import Any, NamedTuple
 
 from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.pass_criteria import ADVICE_MORE_OPERATIONS, PassCriterion
-from splitbrain.harness.config.workload_reads import can_read_at_any_time, find_overwrites
+from splitbrain.harness.config.user_workloads import workload_source_file
+from splitbrain.harness.config.workload_reads import find_overwrites
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import NEVER_NS
@@ -67,7 +69,8 @@ def evaluate_restart_criteria(count: int | None) -> list[PassCriterion]:
 
 def _has_readable_state(name: str) -> bool:
     workload = WORKLOADS[name]
-    return can_read_at_any_time(name) and (workload.is_read(workload.final, ()) or workload.model in QUEUE_MODELS)
+    has_reads = workload.is_read(workload.final, ()) or workload.model in QUEUE_MODELS
+    return has_reads and not workload.timer_seconds and not workload_source_file(name)
 
 
 def _list_calls(log: RunLog, name: str) -> Iterator[_Call]:

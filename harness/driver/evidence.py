@@ -1,12 +1,13 @@
 """Tells the guards of the load (`workloads/evidence.py`) when data is at risk, and when it has been disturbed.
 
 Data is at risk shortly before a fault starts or ends, until it has taken effect or the nodes are back, and while they
-are inspected. It is at risk throughout a fault whose moments are unknown, such as a crash point. Mild faults risk
-nothing, and holds get the races that they are looking for.
+are inspected. It is at risk throughout a fault whose moments are unknown, such as a crash point, and while one waits
+for its trigger. Mild faults risk nothing, and holds get the races that they are looking for.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from random import Random
 
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress, NodeEvent, Trigger
@@ -27,6 +28,7 @@ FIRST_GUARDED_VERSION = 5  # of the generators
 MIN_LEAD_NS = 300 * MILLISECOND
 LEAD_OPERATIONS = 20
 MAX_READ_WAIT_NS = 2 * SECOND  # times `time_scale`
+MAX_RETEST_NS = 3 * SECOND  # after the last fault, times `time_scale`
 ASSESSMENT_INTERVAL_NS = 20 * MILLISECOND
 DISTURBING_EVENTS = frozenset({*EXIT_EVENTS, EventKind.SERVES_AGAIN, EventKind.LEADER_ELECTED})
 DISTURBING_PHASES = frozenset({FaultPhase.REQUESTED, FaultPhase.INSTALLED, FaultPhase.HEALED})
@@ -39,13 +41,13 @@ class EvidenceKeeper:
         self._lead_ns = max(MIN_LEAD_NS, round(LEAD_OPERATIONS / plan.rate * SECOND) if plan.rate else 0)
         triggered = (fault for fault in log.schedule if isinstance(fault.at, Trigger) and not is_final_restart(fault))
         self._imminent_faults = {fault.id for fault in triggered if _is_destructive(fault)}
-        self._next_assessment_ns = 0
+        self._next_assessment_ns = self._retest_deadline_ns = 0
         for name in plan.workloads:
             if overwrites := find_overwrites(name):
                 rng = Random(f"{plan.seed}/evidence/{name}")  # noqa: S311 - not used for security
                 mix.guards[name] = EvidenceGuard(overwrites, rng, round(MAX_READ_WAIT_NS * plan.time_scale))
 
-    def assess_risk(self, scheduler: FaultScheduler, now_ns: int) -> None:
+    def assess_risk(self, scheduler: FaultScheduler, unrecovered: Collection[str], now_ns: int) -> None:
         if now_ns < self._next_assessment_ns:
             return
         self._next_assessment_ns = now_ns + ASSESSMENT_INTERVAL_NS
@@ -53,8 +55,18 @@ class EvidenceKeeper:
         ending = (fault for fault in scheduler.active_faults.values() if scheduler.is_overdue(fault, soon_ns))
         is_fault_due = any(map(_is_destructive, (*scheduler.timed_faults_due_by(soon_ns), *ending)))
         is_at_risk = is_fault_due or bool(self._imminent_faults) or self._inspector.is_reading(now_ns)
+        self._inform_guards(is_at_risk=is_at_risk and not self._mix.has_hot_key, is_calm=not unrecovered)
+
+    def end_faults(self, now_ns: int) -> None:
+        self._inform_guards(is_at_risk=False, is_calm=True)
+        self._retest_deadline_ns = now_ns + round(MAX_RETEST_NS * self._log.plan.time_scale)
+
+    def awaits_retests(self, now_ns: int) -> bool:
+        return now_ns < self._retest_deadline_ns and any(guard.has_retests for guard in self._mix.guards.values())
+
+    def _inform_guards(self, *, is_at_risk: bool, is_calm: bool) -> None:
         for guard in self._mix.guards.values():
-            guard.is_at_risk = is_at_risk and not self._mix.has_hot_key
+            guard.is_at_risk, guard.is_calm = is_at_risk, is_calm
 
     def record_fault_progress(self, progress: FaultProgress, now_ns: int) -> None:
         fault, phase = self._log.fault_by_id(progress.fault), progress.phase

@@ -1,8 +1,8 @@
 """Keeps the load going after the last fault, until the store serves as it did before.
 
-The loop waits for an update of each workload, and for the end of each slump (`harness/analysis/slumps.py`). The
-operations come from the load itself, since the adapter might not handle a made-up key or value. Only a stuck key gets
-probes, because the load has usually gone on to other keys.
+The loop waits for an update of each workload, for the end of each slump (`harness/analysis/slumps.py`), and briefly for
+the retests of interrupted keys (`workloads/evidence.py`). The operations come from the load itself, since the adapter
+might not handle a made-up key or value. Only a stuck key gets probes, because the load has usually gone on to others.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ def run_final_load(loop: LoopState) -> None:
     # The simulator has its own probe (`check_recovery`).
     if log.capabilities.is_deterministic or has_fault_in_force(log) or log.nodes.abandoned:
         return
+    if loop.evidence:
+        loop.evidence.end_faults(loop.elapsed_ns())
     load = FinalLoad(loop)
     if not load.is_done():
         loop.progress.print_message("the load is over; waiting until the store serves as it did before")
@@ -63,7 +65,10 @@ class FinalLoad:
         self._last_requests: dict[object, tuple[int, int]] = {}  # by service: its replies, and `_sent_count` then
 
     def is_done(self) -> bool:
-        return not (_list_stuck_workloads(self._loop.log) or self._list_awaited_slumps() or self._probes.is_needed())
+        loop = self._loop
+        if loop.evidence and loop.evidence.awaits_retests(loop.elapsed_ns()):
+            return False
+        return not (_list_stuck_workloads(loop.log) or self._list_awaited_slumps() or self._probes.is_needed())
 
     def is_worth_overtime(self) -> bool:
         """More time explains nothing if the updates have never worked."""

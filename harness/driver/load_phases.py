@@ -68,7 +68,7 @@ def run_load(loop: LoopState, until_ns: int, note: str = "") -> None:
             return
         run_due_fault_actions(loop, now_ns)
         if loop.evidence:
-            loop.evidence.assess_risk(loop.fault_scheduler, now_ns)
+            loop.evidence.assess_risk(loop.fault_scheduler, loop.unrecovered_faults, now_ns)
         # An inspection may send transactions, which a store might commit.
         is_read_only = isinstance(load, FailoverLoad) and load.is_read_only
         source = load if is_read_only else loop.inspector or (demands.load if demands else load)

@@ -270,10 +270,10 @@ def run_all_test_phases(loop: LoopState) -> None:
             run_final_reads(loop, loop.list_final_ops(), overdue_nodes)
             final_results = loop.convergence_results or {}
             examine_disagreements(loop)
-            if not loop.log.capabilities.is_deterministic:
-                empty_queues(loop)
             run_phases_after_final_reads(loop)
             compare_replicas(loop)
+            if not loop.log.capabilities.is_deterministic:
+                empty_queues(loop)  # Empty queues would make any replicas equal.
             await_members(loop)
             run_final_restart(loop, final_results)
         loop.log.ending.completed = True

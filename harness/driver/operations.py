@@ -58,7 +58,7 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     invoked_ns = loop.invoked_ns[worker.number] = loop.elapsed_ns()
     _append_history_event(loop, worker, op, invoked_ns, details)
     if guard := loop.find_guard(op.workload):
-        guard.record_invocation(invocation.op, op.process, invoked_ns)
+        guard.record_invocation(invocation.op, op.process)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
     loop.fault_scheduler.record_event(

@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.restart_reads import CRITERION, count_updates_r
 from splitbrain.harness.cluster import Completion, Fault, FaultProgress, OperationAttempt, Trigger
 from splitbrain.harness.config import user_workloads
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.config.workload_reads import find_overwrites
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -25,7 +26,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER
-from splitbrain.workloads.generator import GENERATOR_VERSION
+from splitbrain.workloads.generator import GENERATOR_VERSION, Op
 from tests.support.harness.fake_cluster import FakeCluster
 
 SERVICE_NS = 4 * MILLISECOND  # The node is slower than the load, so all clients have a request in flight.
@@ -111,9 +112,49 @@ class ForgetfulNode(FakeCluster):
         self.report(fault, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED)
 
 
-def run(lose=list, fault=KILL, version=GENERATOR_VERSION, **changes):
+class LockingNode(ForgetfulNode):
+    """The writes that are waiting at the kill get no response. With `keeps_locks`, their keys then stay locked."""
+
+    keeps_locks, locked = True, frozenset()
+
+    def inject(self, fault):
+        self.locked = {request.key for request in self.waiting if request.f == "write" and self.keeps_locks}
+        for request in self.waiting:
+            attempt = OperationAttempt("n1", error="connection-reset")
+            self._schedule_report(MILLISECOND, Completion(request.worker, request.op, (attempt,)))
+        self.waiting.clear()
+        super().inject(fault)
+
+    def serve(self, request):
+        if request.f == "write" and request.key in self.locked:
+            return OperationAttempt("n1", 503, "locked", definite=True)
+        return super().serve(request)
+
+
+class OneAtATime:
+    """A user's generator on one key, which waits for the result of each operation."""
+
+    def __init__(self, _seed):
+        self.count, self.is_waiting = 0, False
+
+    def next_op(self, _now, _free):
+        if self.is_waiting:
+            return None
+        self.count, self.is_waiting = self.count + 1, True
+        return Op("mine", "write", "only", self.count) if self.count % 3 else Op("mine", "read", "only")
+
+    def observe(self, _op):
+        self.is_waiting = False
+
+
+def register_users_workload(monkeypatch, **changes):
+    monkeypatch.setitem(WORKLOADS, "mine", replace(WORKLOADS["read-write"], name="mine", **changes))
+    monkeypatch.setitem(user_workloads._source_files_by_workload, "mine", "mine.py")
+
+
+def run(lose=list, fault=KILL, version=GENERATOR_VERSION, node_type=ForgetfulNode, **changes):
     plan = replace(PLAN, scheduled_faults=(fault,), **changes)
-    log, recording, node = create_empty_run_log(plan, (fault,)), MemoryRecording(), ForgetfulNode(lose)
+    log, recording, node = create_empty_run_log(plan, (fault,)), MemoryRecording(), node_type(lose)
     run_all_test_phases(create_run_loop_state(plan, node, recording, log, SilentProgress(), None, version))
     log.history = recording.events
     return log, node
@@ -215,8 +256,7 @@ def test_mild_fault_moves_only_the_cold_keys():
 
 
 def test_users_workload_keeps_its_keys_and_reads_them_before_their_next_update(monkeypatch):
-    monkeypatch.setitem(WORKLOADS, "mine", replace(WORKLOADS["read-write"], name="mine"))
-    monkeypatch.setitem(user_workloads._source_files_by_workload, "mine", "mine.py")
+    register_users_workload(monkeypatch)
     log, _ = run(workloads=("mine",), rate=30)
     assert not any(map(is_spare, list_invocations(log, "write")))
     unread = {each["key"] for each in list_invocations(log, "write", end_ns=KILL.at)}
@@ -225,6 +265,48 @@ def test_users_workload_keeps_its_keys_and_reads_them_before_their_next_update(m
             unread.discard(event["key"])
         assert (event["type"], event["f"]) != ("invoke", "write") or event["key"] not in unread
     assert list_invocations(log, "write", KILL.until)
+
+
+def test_users_generator_that_waits_for_each_result_passes_on_a_single_key(monkeypatch):
+    register_users_workload(monkeypatch, generator=OneAtATime)
+    log, _ = run(workloads=("mine",))
+    assert list_invocations(log, "write", KILL.until + SECOND)
+    assert analyze_run(log).outcome == Outcome.PASS
+
+
+@pytest.mark.parametrize("until_ns", [KILL.until, PLAN.end_ns])
+@pytest.mark.parametrize("keeps_locks, rules", [(True, {"key"}), (False, set())])
+def test_key_that_a_kill_leaves_locked_is_reported(monkeypatch, until_ns, keeps_locks, rules):
+    monkeypatch.setattr(LockingNode, "keeps_locks", keeps_locks)
+    log, _ = run(fault=replace(KILL, until=until_ns), node_type=LockingNode)
+    assert {finding.rule for finding in analyze_run(log).findings if finding.is_violation} == rules
+
+
+@pytest.mark.parametrize(
+    "workload, f, value, is_blind",
+    [
+        ("txn-rw-register", "txn", [["r", "x1", None], ["w", "x1", 1]], False),
+        ("txn-rw-register", "txn", [["r", "x1", None], ["w", "x2", 1]], True),
+        ("ordered", "put", {"key": "b", "value": 1, "if": {"exists": False}}, False),
+        ("ordered", "put", {"key": "b", "value": 1, "if": {"exists": True}}, True),
+        (
+            "ordered",
+            "transaction",
+            {"guards": [{"key": "b", "version": 0}], "then": [{"f": "delete", "key": "b"}]},
+            False,
+        ),
+        ("ordered", "transaction", {"then": [{"f": "delete", "key": "b"}]}, True),
+        ("ordered", "compact", {"at": 0}, False),
+    ],
+)
+def test_only_blind_updates_have_to_move(workload, f, value, is_blind):
+    assert find_overwrites(workload).is_blind(Op(workload, f, "key1", value)) is is_blind
+
+
+def test_moved_transaction_still_reads_its_own_write():
+    steps = [{"f": "put", "key": "d/a", "value": 1}, {"f": "get", "key": "d/a"}, {"f": "get", "key": "c"}]
+    moved = find_overwrites("ordered").move(Op("ordered", "transaction", "ord3/", {"then": steps}), 77)
+    assert (moved.key, [step["key"] for step in moved.value["then"]]) == ("ord77-", ["a", "a", "ab"])
 
 
 @pytest.mark.slow
