@@ -121,6 +121,8 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "catalog",
             "generator",
             "mix",
+            "evidence",
+            "overwrites",
             "scripted_load",
             "alternating_load",
             "timed_load",

@@ -152,7 +152,7 @@ def _renumber(key: str, number: int) -> str:
 
 OVERWRITES_BY_MODEL: dict[str, type[Overwrites]] = {
     **dict.fromkeys(REGISTER_MODELS, Overwrites),
-    **dict.fromkeys(QUEUE_MODELS, QueueOverwrites),
+    **dict.fromkeys(sorted(QUEUE_MODELS), QueueOverwrites),
     **dict.fromkeys(("rw-register", "txn"), TransactionOverwrites),
     "set": ElementOverwrites,
     "ordered": OrderedOverwrites,

@@ -74,5 +74,5 @@ def find_obligation(log: RunLog, period: MajorityPeriod, *, was_served: bool) ->
         return Obligation(Stake.CAVEAT, ADVICE_PROMISE)
     if log.recovery.declared_timeout_seconds:
         return Obligation(Stake.PROMISE)
-    reason = "the store may only be slow, and its adapter promises no shorter time"
+    reason = "the store may only be slow; to hold it to a time, declare `recovery_timeout_seconds` in its adapter"
     return Obligation(Stake.PROMISE, reason, needs_overtime=True)

@@ -732,7 +732,10 @@ def _failover_criteria(log: RunLog) -> list[PassCriterion]:
 def _suspect_failover(log: RunLog, faults: Iterable[Fault]) -> Suspicion:
     """Suspects the store if one of the faults has kept the leader away long enough, and nobody has replaced it."""
     allowed_ns, absences = round(ELECTION_GRACE_NS * log.time_scale), []
+    have_cuts_missed = log.faults.peer_traffic and not log.faults.peer_traffic.was_met
     for fault in faults:
+        if have_cuts_missed and FAULT_TYPES[fault.family].stops_messages:
+            continue  # The other nodes still heard from the leader.
         absence, heal = find_leader_isolation_period(fault, log), log.steps_by_phase(fault.id).get(FaultPhase.HEALED)
         if absence is None or absence.replaced_at_ns is not None or heal is None:
             continue

@@ -127,7 +127,9 @@ def _build_key_probe(name: str, key: str, value: int) -> Op | None:
     if workload_source_file(name):
         return None
     if workload.model in {*REGISTER_MODELS, "append"}:
-        return Op(name, workload.update, key, workload.value(value))
+        argument = workload.value(value)
+        # Clients would read a string of digits back as a number.
+        return Op(name, workload.update, key, f"v{argument}" if isinstance(argument, str) else argument)
     if workload.model in {"list-append", "rw-register"}:
         ((step, _, _),) = workload.value(value)
         return Op(name, workload.update, TRANSACTION_KEY, [[step, key, value]])

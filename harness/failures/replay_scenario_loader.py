@@ -144,7 +144,10 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     validate_scenario(scenario, str(run_folder))
     # The run's files do not store the nodes' Raft settings. Generate them again from the run's options and seed
     # (`plan`), which always gives the same values.
-    return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
+    generated = generate_scenario(plan)
+    return replace_scenario_fields(
+        scenario, conditions=generated.conditions, generator_version=generated.generator_version
+    )
 
 
 def read_recorded_code_versions(metadata: dict[str, Any]) -> dict[str, str]:

@@ -192,7 +192,7 @@ def _review_coverage(log: RunLog, found: Detections, outages: Sequence[Outage], 
     """If a failure has ended the run early, there is no need to complain that it has tested too little."""
     ending, has_failure = log.ending, any(finding.is_failure for finding in review.findings)
     has_violation = any(finding.is_violation for finding in review.findings)
-    review.criteria = [*found.criteria, *(() if has_violation else found.reach)]
+    review.criteria = [*(() if has_violation else found.reach), *found.criteria]
     is_ruled_out = bool(log.findings_of_checks(Check.PASS_CRITERION))
     if ending.interrupted:
         review.add(Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED), None)

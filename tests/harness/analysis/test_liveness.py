@@ -37,6 +37,7 @@ from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
 
 NODES = ("n1", "n2", "n3")
@@ -161,7 +162,8 @@ def unreachable(node):
 @pytest.mark.parametrize("failing_seconds, is_late", [(0.5, False), (3, True)])
 def test_time_in_which_no_client_asked_is_no_outage(failing_seconds, is_late):
     asked = HEAL_SECONDS + TIMEOUT_SECONDS + 1
-    log = record(Store(fail_at_n2(error, asked, asked + failing_seconds)), seconds=14)
+    fail = fail_at_n2(error, asked, asked + failing_seconds)
+    log = record(Store(lambda request, *where: request.f != "read" and fail(request, *where)), seconds=14)
     invoked_seconds, kept = {}, []
     for event in log.history:
         if event["type"] == "invoke":
@@ -529,7 +531,7 @@ def stick_first_key():
     keys = []
 
     def misbehave(request, node, seconds):
-        if request.f == "write" and not keys:
+        if request.f == "write" and not keys and int(request.key[1:]) < FIRST_SPARE_NUMBER:
             keys.append(request.key)
         return error(node) if request.f != "read" and request.key in keys and seconds > 1 else None
 
@@ -551,7 +553,9 @@ def test_lasting_failure_does_not_hide_a_late_restart(make_other, name):
 
 def test_slump_of_one_kind_does_not_hide_a_node_that_refuses_or_a_stuck_key():
     misbehave = either(fail_at_n2(refusal), stick_first_key(), fail_share(1, kinds=("cas",)))
-    assert judge(misbehave) == "violation liveness/key liveness/operation/cas liveness/node/updates liveness/node/reads"
+    outcome, *names = judge(misbehave).split()
+    assert outcome == "violation"
+    assert sorted(names) == ["liveness/key", "liveness/node/reads", "liveness/node/updates", "liveness/operation/cas"]
 
 
 @pytest.mark.parametrize("kinds, name", [(("append",), "liveness/updates"), (("write",), "liveness/operation/write")])

@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.missed_cuts import (
@@ -14,15 +15,20 @@ from splitbrain.harness.analysis.missed_cuts import (
     describe_idle_cuts,
     evaluate_cut_criteria,
 )
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.clusters.local_cluster import LocalBackend
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
+from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.net.cut_meter import PeerTraffic
 from splitbrain.harness.net.local_network import ProxyNetwork
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.runner.run_log_file import read_run_log
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.harness.clusters.test_missing_facilities import call_splitbrain
+from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 STORE = Path(__file__).parents[2] / "support/harness/forwarding_store.py"
 
@@ -85,6 +91,25 @@ def test_cut_that_met_nothing_matters_if_it_should_have_separated_the_nodes(used
 )
 def test_history_shows_whether_nodes_share_data(history, is_shared):
     assert bool(evaluate_cut_criteria(make_log(history))) == is_shared
+
+
+@pytest.mark.parametrize("was_met, rules", [(True, ["failover"]), (False, [])])
+def test_leader_that_no_cut_has_reached_need_not_be_replaced(was_met, rules):
+    cluster, recording = FakeCluster(), MemoryRecording()
+    cluster.elects_leaders = False
+    cluster.respond = lambda request, state: replace(
+        correct_response(request, state), node=request.preferred_node or f"n{request.worker % 5 + 1}"
+    )
+    cut = Fault(
+        "partition-1", "partition", "isolate-leader", ("leader",), {"order": cluster.node_ids}, 5 * SECOND, 14 * SECOND
+    )
+    plan = Plan(seconds=16, rate=50, workloads=("register",), faults=("partition",), scheduled_faults=(cut,))
+    log = create_empty_run_log(plan, (cut,))
+    run_all_test_phases(create_run_loop_state(plan, cluster, recording, log, SilentProgress()))
+    log.history, log.faults.peer_traffic = recording.events, PeerTraffic((), (ISOLATION_OF_N2,), was_met)
+    findings = analyze_run(log).findings
+    assert [finding.rule for finding in findings if finding.is_unexplained] == rules
+    assert was_met or findings[0].subject == CRITERION_NAME
 
 
 def test_read_that_a_library_has_rerouted_shows_no_sharing():

@@ -557,7 +557,7 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
     findings = collect_findings(log, {"g-set": lacking}, RaftCheck())
     assert format_findings_as_lines(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
     assert {finding.promise for finding in findings if finding.is_violation} == {"eventually consistent"}
-    assert format_findings_as_lines([analyze._pass_finding(log)])[0].startswith("eventually consistent; ")
+    assert format_findings_as_lines([analyze._pass_finding(log, None)])[0].startswith("eventually consistent; ")
 
 
 def test_any_success_counts_during_partitions_if_the_workload_never_reads() -> None:

@@ -29,6 +29,7 @@ from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.compose import service_images
 from splitbrain.harness.compose.create_mounts import chown_folders_to_current_user
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.containers.container_launch import SDK_MOUNT_POINT
 from splitbrain.harness.containers.docker_engine import NAME_PREFIX
 from splitbrain.harness.containers.images import ensure_image_from_debian_packages
 from splitbrain.harness.containers.store_image import PACKAGES_REPOSITORY
@@ -133,6 +134,7 @@ volumes:
         writable = {mount["Source"] for mount in container.attrs["Mounts"] if mount["RW"]}
         stack_file = cluster.nodes["storage"].stack_file
         writable -= {str(stack_file.path), str(stack_file.workers_path)}
+        writable -= {mount["Source"] for mount in container.attrs["Mounts"] if mount["Destination"] == SDK_MOUNT_POINT}
         assert writable == {str(data / name) for name in ("var-lib-notes", "uploads", "missing")}
         volume = data / "var-lib-notes"
         assert volume.stat().st_uid == 1000

@@ -16,7 +16,9 @@ from splitbrain.harness.config import user_workloads
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.workload_reads import find_overwrites
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
+from splitbrain.harness.driver.probes import _build_key_probe
 from splitbrain.harness.driver.recorder import MemoryRecording
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorder import StepRecorder
 from splitbrain.harness.faults.step import Effect
@@ -309,6 +311,11 @@ def test_moved_transaction_still_reads_its_own_write():
     assert (moved.key, [step["key"] for step in moved.value["then"]]) == ("ord77-", ["a", "a", "ab"])
 
 
+def test_probe_of_a_key_with_strings_is_no_number():
+    assert not _build_key_probe("strings", "s1", 1_001_000_000).value.isdigit()
+    assert _build_key_probe("register", "r1", 1_001_000_000).value == 1_001_000_000
+
+
 @pytest.mark.slow
 @pytest.mark.integration
 @pytest.mark.usefixtures("without_reports")
@@ -332,3 +339,6 @@ def test_real_node_is_accused_exactly_if_it_confesses(splitbrain, tmp_path, loss
     result = splitbrain("run", "--system", str(ADAPTER), "--out", str(tmp_path), *options.split())
     assert json.loads(result.stdout)["outcome"] == ("violation" if has_confessed(tmp_path) else "pass")
     assert loss == "cold" or has_confessed(tmp_path) == (loss != "nothing")
+    (folder,) = (tmp_path / "runs").iterdir()
+    replayed = load_run_or_scenario_to_replay(tmp_path, str(folder)).scenario
+    assert replayed.generator_version == GENERATOR_VERSION, "The rounds of a replay must leave evidence too."

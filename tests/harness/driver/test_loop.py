@@ -477,8 +477,9 @@ def test_backoff_between_attempts_is_recorded_in_the_history() -> None:
 def test_corrected_responders_are_stored_outside_the_history() -> None:
     cluster, corrected, plain = FakeCluster(), MemoryRecording(), MemoryRecording()
     cluster.respond = lambda request, state: record_responding_node(correct_response(request, state), None)
-    run_loop_on(PLAN, cluster, corrected, faults=())  # After a fault, inspections depend on who has responded.
-    run_loop_on(PLAN, FakeCluster(), plain, faults=())
+    plan = msgspec.structs.replace(PLAN, faults=())  # After a fault, inspections depend on who has responded.
+    run_loop_on(plan, cluster, corrected)
+    run_loop_on(plan, FakeCluster(), plain)
     assert msgspec.json.encode(corrected.events) == msgspec.json.encode(plain.events)
     assert RESPONDERS_FILE not in plain.lines
     ok_ids = {event["op"] for event in plain.events if event["type"] == "ok"}

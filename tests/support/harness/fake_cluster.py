@@ -55,7 +55,9 @@ class FakeCluster:
         self.interrupt_at_ns: int | None = None
         # A whole run also uses these parts of `RealCluster`. The fake nodes have no logs and no local data to compare.
         self.nodes: dict[str, Any] = {}
-        self.context = SimpleNamespace(admin=SimpleNamespace(has_local_state=False), place_coverage=PlaceCoverage())
+        self.context = SimpleNamespace(
+            admin=SimpleNamespace(has_local_state=False), place_coverage=PlaceCoverage(), optional_partitions=None
+        )
         self.backend = SimpleNamespace(list_caveats=list, disks=None)
         self._clock = 0
         self._state: dict[str, Any] = {}
