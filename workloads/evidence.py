@@ -7,9 +7,9 @@ clients, and may send a *substitute* in place of an operation. `overwrites.py` d
 - **While data is at risk,** because a fault is about to strike, a blind update that would overwrite something moves to
   a *spare key*. A spare key has one update at a time, and rests until several others have been acknowledged. So no
   request in flight can hide the loss of the last updates. Half of the reads follow the updates there.
-- **At a disturbance,** such as a kill, a restart or an election, the spare keys in use become *cold*: nothing updates
-  them again. The generator's own keys get no blind update until they have been read.
-- **Once the faults are over,** each spare key whose last update had an unknown outcome is read, and updated again.
+- **At a disturbance,** such as a kill, a restart or an election, the spare keys in use become *cold*: no further update
+  moves there. The generator's own keys get no blind update until they have been read.
+- **While no fault is in force,** each spare key whose last update had an unknown outcome is read, and updated again.
   That *retest* finds a key that a crash has left locked.
 - **Now and then** an update moves to a cold key at once, so that every fault meets old data.
 - **After concurrent updates,** a cell that has come to rest is read once. Until then, either value would be right.
@@ -83,7 +83,7 @@ class EvidenceGuard:
     _spares: list[_Spare] = field(default_factory=list)  # those that are not cold, the least recently used first
     _spare_numbers: count[int] = field(init=False)
     _interrupted: dict[_Spare, None] = field(default_factory=dict)  # those that await a retest
-    _first_moves: dict[tuple[str, Any], Op] = field(default_factory=dict)  # by key and cell
+    _first_moves: dict[str, Op] = field(default_factory=dict)  # by the final operations that they need
     _recent_moves: deque[Op] = field(default_factory=lambda: deque(maxlen=RESTING_UPDATES))
     _due_reads: list[Op] = field(default_factory=list)
     _unsettled: deque[tuple[int, Any, _Cell]] = field(default_factory=deque)  # with the number of the racing update
@@ -187,12 +187,11 @@ class EvidenceGuard:
         if not self.overwrites.workload.is_read(op.f, op.value):
             known = self._cells.setdefault(op.key, {})
             cells = {name: known.setdefault(name, _Cell(op)) for name in self.overwrites.list_written_cells(op, known)}
-        for name, cell in cells.items():
+        for cell in cells.values():
             cell.update, cell.has_raced = op, cell.open_updates > 0
             cell.open_updates += 1
-            if spare:
-                self._first_moves.setdefault((op.key, name), op)
         if spare:
+            self._first_moves.setdefault(repr(self.overwrites.workload.final_ops([(op.key, op.value)])), op)
             spare.is_open = True
         if spare and spare in self._spares:
             spare.remaining_updates -= 1

@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 from copy import deepcopy
+from random import Random
 
 import pytest
 from msgspec.structs import replace
@@ -27,7 +28,7 @@ from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER
+from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER, EvidenceGuard
 from splitbrain.workloads.generator import GENERATOR_VERSION, Op
 from tests.support.harness.fake_cluster import FakeCluster
 
@@ -309,6 +310,17 @@ def test_moved_transaction_still_reads_its_own_write():
     steps = [{"f": "put", "key": "d/a", "value": 1}, {"f": "get", "key": "d/a"}, {"f": "get", "key": "c"}]
     moved = find_overwrites("ordered").move(Op("ordered", "transaction", "ord3/", {"then": steps}), 77)
     assert (moved.key, [step["key"] for step in moved.value["then"]]) == ("ord77-", ["a", "a", "ab"])
+
+
+def test_spare_key_gets_a_final_read_although_its_first_update_was_a_delete():
+    guard = EvidenceGuard(find_overwrites("ordered"), Random(1), max_wait_ns=0, is_at_risk=True)
+    put = Op("ordered", "put", "ord1-", {"key": "b", "value": 1})
+    guard.record_invocation(put, process=0)
+    for update, result_type in ((replace(put, f="delete", value={"key": "b"}), "fail"), (put, "ok")):
+        moved = guard.choose_substitute(update, now_ns=0)
+        guard.record_invocation(moved, process=1)
+        guard.record_completion(replace(moved, process=1), result_type, invoked_ns=0)
+    assert guard.list_final_ops() == [Op("ordered", "get", f"ord{FIRST_SPARE_NUMBER}-", {"key": "a"})]
 
 
 def test_probe_of_a_key_with_strings_is_no_number():
