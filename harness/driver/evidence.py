@@ -40,7 +40,8 @@ class EvidenceKeeper:
         self._log, self._mix, self._inspector = log, mix, inspector
         self._lead_ns = max(MIN_LEAD_NS, round(LEAD_OPERATIONS / plan.rate * SECOND) if plan.rate else 0)
         triggered = (fault for fault in log.schedule if isinstance(fault.at, Trigger) and not is_final_restart(fault))
-        self._imminent_faults = {fault.id for fault in triggered if _is_destructive(fault)}
+        self._awaited_faults = {fault.id for fault in triggered if _is_destructive(fault)}
+        self._steady_faults: set[str] = set()  # They have taken effect, and do nothing more until their end.
         self._next_assessment_ns = self._retest_deadline_ns = 0
         for name in plan.workloads:
             if overwrites := find_overwrites(name):
@@ -53,8 +54,9 @@ class EvidenceKeeper:
         self._next_assessment_ns = now_ns + ASSESSMENT_INTERVAL_NS
         soon_ns = now_ns + self._lead_ns
         ending = (fault for fault in scheduler.active_faults.values() if scheduler.is_overdue(fault, soon_ns))
-        is_fault_due = any(map(_is_destructive, (*scheduler.timed_faults_due_by(soon_ns), *ending)))
-        is_at_risk = is_fault_due or bool(self._imminent_faults) or self._inspector.is_reading(now_ns)
+        striking = (self._log.fault_by_id(fault_id) for fault_id in unrecovered if fault_id not in self._steady_faults)
+        is_fault_near = any(map(_is_destructive, (*_list_coming_faults(scheduler, soon_ns), *striking, *ending)))
+        is_at_risk = is_fault_near or bool(self._awaited_faults) or self._inspector.is_reading(now_ns)
         self._inform_guards(is_at_risk=is_at_risk and not self._mix.has_hot_key, is_calm=not unrecovered)
 
     def end_faults(self, now_ns: int) -> None:
@@ -76,10 +78,12 @@ class EvidenceKeeper:
             if is_destructive if is_undo else progress.evidence.get("effect", "") not in {*MILD_EFFECTS, ""}:
                 self._record_disturbance(now_ns)
         elif phase in DISTURBING_PHASES and is_destructive:
-            self._imminent_faults.add(fault.id)
+            self._steady_faults.discard(fault.id)
             self._record_disturbance(now_ns)
-        elif phase in FINAL_PHASES or (phase == FaultPhase.TOOK_EFFECT and not can_strike_at_any_time(fault)):
-            self._imminent_faults.discard(fault.id)
+        elif phase == FaultPhase.TOOK_EFFECT and not can_strike_at_any_time(fault):
+            self._steady_faults.add(fault.id)
+        if phase in FINAL_PHASES or phase == FaultPhase.REQUESTED:
+            self._awaited_faults.discard(fault.id)
 
     def record_node_event(self, event: NodeEvent, now_ns: int) -> None:
         if event.kind in DISTURBING_EVENTS:
@@ -89,6 +93,14 @@ class EvidenceKeeper:
         self._next_assessment_ns = 0
         for guard in self._mix.guards.values():
             guard.record_disturbance(now_ns)
+
+
+def _list_coming_faults(scheduler: FaultScheduler, soon_ns: int) -> list[Fault]:
+    """Looks beyond a slowdown, since the last updates before a later fault may be those before the slowdown."""
+    near = (*scheduler.timed_faults_due_by(soon_ns), *scheduler.active_faults.values())
+    spans = [(fault.at, fault.until) for fault in near if FAULT_TYPES[fault.family].slows_nodes]
+    lengths_ns = (until - at for at, until in spans if isinstance(at, int) and isinstance(until, int))
+    return scheduler.timed_faults_due_by(soon_ns + max(lengths_ns, default=0))
 
 
 def _is_destructive(fault: Fault) -> bool:

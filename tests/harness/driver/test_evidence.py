@@ -200,6 +200,36 @@ def test_loss_at_a_triggered_kill_is_reported():
     assert all(is_reported(lose_last, fault=fault, seed=seed) for seed in SEEDS)
 
 
+def test_loss_is_reported_if_the_nemesis_takes_its_time():
+    class LateKill(ForgetfulNode):
+        pending = None
+
+        def inject(self, fault):
+            self.pending = fault
+
+        def poll(self, until):
+            if self.pending and self.now() >= KILL.at + 200 * MILLISECOND:
+                super().inject(self.pending)
+                self.pending = None
+            return super().poll(until)
+
+    log, _ = run(lose_last, node_type=LateKill)
+    writes = list_invocations(log, "write", KILL.at, KILL.at + 200 * MILLISECOND)
+    assert max(Counter(each["key"] for each in writes if not is_spare(each)).values(), default=0) <= 1
+    assert analyze_run(log).outcome == Outcome.VIOLATION
+
+
+@pytest.mark.parametrize("kill_ns, is_at_risk", [(2 * SECOND, True), (4 * SECOND, False)])
+def test_risk_begins_before_a_stall_under_which_the_kill_comes(kill_ns, is_at_risk):
+    stall = replace(KILL, id="stall-1", family="stall", kind="stall", at=SECOND, until=2500 * MILLISECOND)
+    faults = stall, replace(KILL, at=kill_ns, until=kill_ns + 500 * MILLISECOND)
+    plan, recording = replace(PLAN, scheduled_faults=faults), MemoryRecording()
+    log = create_empty_run_log(plan, faults)
+    run_all_test_phases(create_run_loop_state(plan, ForgetfulNode(list), recording, log, SilentProgress()))
+    log.history = recording.events
+    assert (sum(map(is_spare, list_invocations(log, "write", 800 * MILLISECOND, SECOND))) > 1) is is_at_risk
+
+
 def test_scenario_of_an_earlier_release_keeps_its_requests_and_misses_the_loss():
     log, _ = run(lose_last, version=4)
     assert not any(map(is_spare, list_invocations(log, "write")))
@@ -277,6 +307,7 @@ def test_users_generator_that_waits_for_each_result_passes_on_a_single_key(monke
     assert analyze_run(log).outcome == Outcome.PASS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("until_ns", [KILL.until, PLAN.end_ns])
 @pytest.mark.parametrize("keeps_locks, rules", [(True, {"key"}), (False, set())])
 def test_key_that_a_kill_leaves_locked_is_reported(monkeypatch, until_ns, keeps_locks, rules):
