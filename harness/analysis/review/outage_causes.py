@@ -161,11 +161,16 @@ def _comes_from_slump(stuck: Outage, outages: Sequence[Outage]) -> bool:
 
 
 def _is_local(log: RunLog, of_kind: Outage, outages: Iterable[Outage]) -> bool:
-    """Returns whether nearly all failures of a kind were at sick nodes, and some node had none."""
-    is_read = of_kind.replies[0].kind.is_read
-    sick_nodes = {
-        node for each in outages if each.slump and each.slump.service.is_read == is_read for node in each.nodes
-    }
+    """Returns whether nearly all failures of a kind were at sick nodes, and some node had none.
+
+    Not so if no node answers the kind, and the sick ones serve other kinds: clients may just prefer those nodes.
+    """
+    kind = of_kind.replies[0].kind
+    at_nodes = [each for each in outages if each.nodes and each.slump and each.slump.service.is_read == kind.is_read]
+    other_kinds = Share.of([reply for each in at_nodes for reply in each.replies if reply.kind != kind])
+    if not Share.of(of_kind.replies).answered and other_kinds.fraction >= MIN_LOCAL_SHARE:
+        return False
+    sick_nodes = {node for each in at_nodes for node in each.nodes}
     counts = Counter(reply.node for reply in of_kind.replies if reply.error is not None)
     has_healthy_node = any(node not in sick_nodes or not counts[node] for node in log.plan.topology.client_nodes)
     return has_healthy_node and sum(counts[node] for node in sick_nodes) >= MIN_LOCAL_SHARE * counts.total()

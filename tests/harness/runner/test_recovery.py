@@ -37,7 +37,7 @@ def make_cluster(failing, seconds, since_ns=PAUSE.at):
 
     def respond(request, state):
         if request.f in failing and since_ns <= cluster.now() < (12 + seconds) * SECOND:
-            return OperationAttempt(request.preferred_node or "n1", 503, "unavailable", definite=True)
+            return OperationAttempt("n1", 503, "unavailable", definite=True)
         return correct_response(request, state)
 
     cluster.respond = respond
