@@ -72,12 +72,9 @@ class EvidenceKeeper:
 
     def record_fault_progress(self, progress: FaultProgress, now_ns: int) -> None:
         fault, phase = self._log.fault_by_id(progress.fault), progress.phase
-        is_destructive = _is_destructive(fault)
-        if phase == FaultPhase.STEP:
-            is_undo = "undoes" in progress.evidence
-            if is_destructive if is_undo else progress.evidence.get("effect", "") not in {*MILD_EFFECTS, ""}:
-                self._record_disturbance(now_ns)
-        elif phase in DISTURBING_PHASES and is_destructive:
+        if phase == FaultPhase.STEP and _is_disturbing_step(fault, progress):
+            self._record_disturbance(now_ns)
+        elif phase in DISTURBING_PHASES and _is_destructive(fault):
             self._steady_faults.discard(fault.id)
             self._record_disturbance(now_ns)
         elif phase == FaultPhase.TOOK_EFFECT and not can_strike_at_any_time(fault):
@@ -101,6 +98,13 @@ def _list_coming_faults(scheduler: FaultScheduler, soon_ns: int) -> list[Fault]:
     spans = [(fault.at, fault.until) for fault in near if FAULT_TYPES[fault.family].slows_nodes]
     lengths_ns = (until - at for at, until in spans if isinstance(at, int) and isinstance(until, int))
     return scheduler.timed_faults_due_by(soon_ns + max(lengths_ns, default=0))
+
+
+def _is_disturbing_step(fault: Fault, step: FaultProgress) -> bool:
+    """An undo does not name its effect, so its fault decides."""
+    if "undoes" in step.evidence:
+        return _is_destructive(fault)
+    return "effect" in step.evidence and step.evidence["effect"] not in MILD_EFFECTS
 
 
 def _is_destructive(fault: Fault) -> bool:
