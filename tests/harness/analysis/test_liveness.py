@@ -553,9 +553,7 @@ def test_lasting_failure_does_not_hide_a_late_restart(make_other, name):
 
 def test_slump_of_one_kind_does_not_hide_a_node_that_refuses_or_a_stuck_key():
     misbehave = either(fail_at_n2(refusal), stick_first_key(), fail_share(1, kinds=("cas",)))
-    outcome, *names = judge(misbehave).split()
-    assert outcome == "violation"
-    assert sorted(names) == ["liveness/key", "liveness/node/reads", "liveness/node/updates", "liveness/operation/cas"]
+    assert judge(misbehave) == "violation liveness/key liveness/node/updates liveness/node/reads liveness/operation/cas"
 
 
 @pytest.mark.parametrize("kinds, name", [(("append",), "liveness/updates"), (("write",), "liveness/operation/write")])
