@@ -26,7 +26,9 @@ from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 
-from splitbrain.workloads.generator import Op
+from msgspec.structs import replace
+
+from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 from splitbrain.workloads.overwrites import Overwrites
 
 FIRST_SPARE_NUMBER = 1_000_000  # far beyond the generators' keys
@@ -57,7 +59,7 @@ class _Spare:
     number: int
     remaining_updates: int
     is_open: bool = False
-    has_value: bool = False
+    last_update: Op | None = None  # that was acknowledged
     retest_operations: int = 0
     last_number: int = 0
 
@@ -84,6 +86,7 @@ class EvidenceGuard:
     _spare_numbers: count[int] = field(init=False)
     _interrupted: dict[_Spare, None] = field(default_factory=dict)  # those that await a retest
     _first_moves: dict[str, Op] = field(default_factory=dict)  # by the final operations that they need
+    _last_moves: dict[str, Op] = field(default_factory=dict)  # the acknowledged ones, by the operations' key
     _recent_moves: deque[Op] = field(default_factory=lambda: deque(maxlen=RESTING_UPDATES))
     _due_reads: list[Op] = field(default_factory=list)
     _unsettled: deque[tuple[int, Any, _Cell]] = field(default_factory=deque)  # with the number of the racing update
@@ -173,12 +176,14 @@ class EvidenceGuard:
         if not free:
             self._spares.append(_Spare(next(self._spare_numbers), MAX_SPARE_UPDATES))
             return self._spares[-1]
-        is_removal = self.overwrites.is_removal(update)
-        return next((spare for spare in free if spare.has_value or not is_removal), free[0])
+        is_removal = self.overwrites.is_removal
+        filled = (spare for spare in free if spare.last_update and not is_removal(spare.last_update))
+        return next(filled, free[0]) if is_removal(update) else free[0]
 
     def _move(self, update: Op, spare: _Spare) -> Op:
         self._chosen_spare = spare
-        return self.overwrites.move(update, spare.number)
+        successor = spare.last_update and self.overwrites.build_successor(spare.last_update)
+        return successor or self.overwrites.move(update, spare.number)
 
     def record_invocation(self, op: Op, process: int) -> None:
         """Takes every operation of the workload, as it was before its binder saw it."""
@@ -233,7 +238,8 @@ class EvidenceGuard:
             self._interrupted[spare] = None
         if result_type == "ok":
             self._interrupted.pop(spare, None)
-            spare.last_number, spare.has_value = self._update_count, not is_removal
+            spare.last_number = self._update_count
+            spare.last_update = self._last_moves[update.key] = update
             self._recent_moves.append(update)
         elif spare.last_number:
             spare.remaining_updates = 0  # Several failures in a row would make the key look stuck.
@@ -249,5 +255,7 @@ class EvidenceGuard:
 
     def list_final_ops(self) -> list[Op]:
         """Returns those for the spare keys, of which the generator knows nothing."""
-        requests = [(update.key, update.value) for update in self._first_moves.values()]
-        return self.overwrites.workload.final_ops(requests) if requests else []
+        repeated = {key: op for key, op in self._last_moves.items() if self.overwrites.is_checked_by_repeating(op)}
+        requests = [(update.key, update.value) for update in self._first_moves.values() if update.key not in repeated]
+        reads = self.overwrites.workload.final_ops(requests) if requests else []
+        return [*reads, *(replace(update, process=ASKED_BY_ANYBODY) for update in repeated.values())]

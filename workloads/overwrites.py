@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.workloads.generator import Op
+from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 from splitbrain.workloads.ordered.kinds import PLAIN_KEYS
 from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.transactions import MAX_STEPS
@@ -54,6 +54,14 @@ class Overwrites:
         """Returns the same update on the key with this number."""
         return replace(update, key=_renumber(update.key, number))
 
+    def build_successor(self, update: Op) -> Op | None:
+        """Returns the only update that can follow this one on a spare key, or None if any can."""
+        return None
+
+    def is_checked_by_repeating(self, update: Op) -> bool:
+        """Returns whether a loss of this update shows only in that it succeeds again."""
+        return False
+
 
 class ElementOverwrites(Overwrites):
     """An add or remove does return what it has found, but not if its outcome is unknown."""
@@ -77,6 +85,29 @@ class QueueOverwrites(Overwrites):
 
     def is_removal(self, update: Op) -> bool:
         return update.f != self.workload.update
+
+
+class LockOverwrites(Overwrites):
+    """A lock has no read, and a refusal proves nothing. A lost update shows when the store accepts it a second time.
+
+    A release with an unknown outcome explains the loss of an acquire. So releases move, and the generator's locks stay
+    taken while clients go on competing for them. A spare lock is acquired and released in turn.
+    """
+
+    def is_blind(self, update: Op) -> bool:
+        return update.f == "release"
+
+    def move(self, update: Op, number: int) -> Op:
+        holder = None if self.workload.owned else number
+        return Op(update.workload, "acquire", _renumber(update.key, number), holder)
+
+    def build_successor(self, update: Op) -> Op | None:
+        process = update.process if self.workload.owned else ASKED_BY_ANYBODY
+        return replace(update, f="release", process=process) if update.f == "acquire" else None
+
+    def is_checked_by_repeating(self, update: Op) -> bool:
+        """A fenced lock belongs to a client, which the final phase cannot choose."""
+        return update.f == "release" and not self.workload.owned
 
 
 class TransactionOverwrites(Overwrites):
@@ -154,7 +185,8 @@ OVERWRITES_BY_MODEL: dict[str, type[Overwrites]] = {
     **dict.fromkeys(REGISTER_MODELS, Overwrites),
     **dict.fromkeys(sorted(QUEUE_MODELS), QueueOverwrites),
     **dict.fromkeys(("rw-register", "txn"), TransactionOverwrites),
+    **dict.fromkeys(("mutex", "owner-lock", "reentrant-lock", "fencing-lock"), LockOverwrites),
     "set": ElementOverwrites,
     "ordered": OrderedOverwrites,
 }
-"""The updates of the other built-in models erase nothing, or the model notices a loss without a read."""
+"""The updates of the other built-in models erase nothing."""

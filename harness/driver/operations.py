@@ -225,14 +225,15 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:
     """Records the result of a read or write that tests the cluster after all faults have ended."""
-    workload = WORKLOADS[completed.workload]
-    if completed.f == workload.final:
+    workload, guard = WORKLOADS[completed.workload], loop.find_guard(completed.workload)
+    is_read = completed.f == workload.final or (guard and guard.overwrites.is_checked_by_repeating(invoked))
+    if is_read:
         loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)
     if not _was_served(completed, completion):
         return
     if (completed.f, completed.key) == (workload.update, workload.key or RECOVERY_PROBE_KEY):
         loop.has_committed_probe = True
-    elif completed.f == workload.final:
+    elif is_read:
         read_id = ReadId.from_op(invoked)
         if completed.value is None:
             loop.empty_final_results[read_id] += 1

@@ -4,6 +4,7 @@ import json
 from collections import Counter
 from copy import deepcopy
 from random import Random
+from string import ascii_lowercase
 
 import pytest
 from msgspec.structs import replace
@@ -115,23 +116,39 @@ class ForgetfulNode(FakeCluster):
         self.report(fault, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED)
 
 
-class LockingNode(ForgetfulNode):
-    """The writes that are waiting at the kill get no response. With `keeps_locks`, their keys then stay locked."""
-
-    keeps_locks, locked = True, frozenset()
+class ResettingNode(ForgetfulNode):
+    """The requests that are waiting at the kill get no response, so each of them may have taken effect."""
 
     def inject(self, fault):
-        self.locked = {request.key for request in self.waiting if request.f == "write" and self.keeps_locks}
         for request in self.waiting:
             attempt = OperationAttempt("n1", error="connection-reset")
             self._schedule_report(MILLISECOND, Completion(request.worker, request.op, (attempt,)))
         self.waiting.clear()
         super().inject(fault)
 
+
+class LockingNode(ResettingNode):
+    """With `keeps_locks`, the keys of the writes that were waiting at the kill stay locked."""
+
+    keeps_locks, locked = True, frozenset()
+
+    def inject(self, fault):
+        self.locked = {request.key for request in self.waiting if request.f == "write" and self.keeps_locks}
+        super().inject(fault)
+
     def serve(self, request):
         if request.f == "write" and request.key in self.locked:
             return OperationAttempt("n1", 503, "locked", definite=True)
         return super().serve(request)
+
+
+class LockServer(ResettingNode):
+    def serve(self, request):
+        holder = request.value if request.value is not None else f"client {request.worker}"
+        change = [None, holder] if request.f.startswith("acquire") else [holder, None]
+        if super().serve(replace(request, f="cas", value=change)).status != 200:
+            return OperationAttempt("n1", 409, "refused", definite=True)
+        return OperationAttempt("n1", 200, body={"value": self.now()})
 
 
 class OneAtATime:
@@ -176,7 +193,7 @@ def list_invocations(log, f, start_ns=0, end_ns=PLAN.end_ns):
 
 
 def is_spare(event):
-    return int(event["key"][1:]) >= FIRST_SPARE_NUMBER
+    return int(event["key"].lstrip(ascii_lowercase)) >= FIRST_SPARE_NUMBER
 
 
 @pytest.mark.parametrize("rate", [10, 300])
@@ -193,6 +210,30 @@ def test_loss_is_reported(workload, lose, rate):
 
 def test_delete_that_comes_back_is_reported():
     assert all(is_reported(lose_last_delete, workloads=("kv",), seed=seed) for seed in SEEDS)
+
+
+@pytest.mark.parametrize("workload", ["lock", "owned-lock"])
+def test_lost_acquire_and_lost_release_are_reported(workload):
+    lost = []
+
+    def lose(updates):
+        lost.extend("release" if holder is None else "acquire" for _, _, (_, holder) in updates[-1])
+        return updates[:-1]
+
+    assert all(is_reported(lose, workloads=(workload,), node_type=LockServer, seed=seed) for seed in SEEDS)
+    assert set(lost) == {"acquire", "release"}
+
+
+@pytest.mark.parametrize("workload", ["lock", "owned-lock", "reentrant-lock", "fenced-lock"])
+def test_correct_lock_server_passes_and_clients_compete_for_its_locks_until_the_kill(workload):
+    log, _ = run(workloads=(workload,), node_type=LockServer)
+    assert analyze_run(log).outcome == Outcome.PASS
+    acquires, releases = (
+        list_invocations(log, f, KILL.at - 200 * MILLISECOND, KILL.at) for f in ("acquire", "release")
+    )
+    assert max(Counter(each["key"] for each in acquires if not is_spare(each)).values()) > 1
+    assert releases
+    assert all(map(is_spare, releases))
 
 
 def test_loss_at_a_triggered_kill_is_reported():
@@ -371,6 +412,7 @@ def test_probe_of_a_key_with_strings_is_no_number():
             for case in (
                 ("last", "--workload ordered --nodes 1 --faults stop"),
                 ("last", "--workload elements --nodes 1 --faults kill"),
+                ("last", "--workload lock --nodes 1 --faults kill"),
                 ("cold", "--nodes 1 --build old --other-build new --faults version:upgrade"),
                 ("nothing", "--workload kv,txn-rw-register,ordered,elements,queue --nodes 3 --faults kill"),
             )
