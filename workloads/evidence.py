@@ -26,12 +26,9 @@ from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
-from splitbrain.workloads.overwrites import Overwrites
+from splitbrain.workloads.overwrites import FIRST_SPARE_NUMBER, Overwrites, build_final_ops
 
-FIRST_SPARE_NUMBER = 1_000_000  # far beyond the generators' keys
 RESTING_UPDATES = 4  # for which a spare key rests
 SETTLING_UPDATES = 32  # after which a cell without further updates has come to rest
 # A spare key becomes cold after this many updates, so that its history stays easy to check.
@@ -92,7 +89,7 @@ class EvidenceGuard:
     _unsettled: deque[tuple[int, Any, _Cell]] = field(default_factory=deque)  # with the number of the racing update
     _open: dict[int, _OpenOperation] = field(default_factory=dict)  # by process
     _substitute: Op | None = None  # the latest one, which is invoked or dropped before the next
-    _chosen_spare: _Spare | None = None
+    _chosen_spare: _Spare | None = None  # of that substitute, until it is invoked
     _update_count: int = 0  # of acknowledged ones
     _disturbed_ns: int = 0
     _next_cold_ns: int = 0
@@ -111,6 +108,9 @@ class EvidenceGuard:
 
     def choose_substitute(self, op: Op, now_ns: int) -> Op | None:
         """Returns None if the generator's operation may be sent."""
+        if self._chosen_spare and self._substitute and self._substitute.process != ASKED_BY_ANYBODY:
+            self._chosen_spare.remaining_updates = 0  # It was not sent, and the only client that can may be gone.
+            self._interrupted.pop(self._chosen_spare, None)
         self._chosen_spare = self.held_update = None
         if self.overwrites.workload.is_read(op.f, op.value):
             self._substitute = self._choose_read()
@@ -196,6 +196,7 @@ class EvidenceGuard:
             cell.update, cell.has_raced = op, cell.open_updates > 0
             cell.open_updates += 1
         if spare:
+            self._chosen_spare = None
             self._first_moves.setdefault(repr(self.overwrites.workload.final_ops([(op.key, op.value)])), op)
             spare.is_open = True
         if spare and spare in self._spares:
@@ -255,7 +256,5 @@ class EvidenceGuard:
 
     def list_final_ops(self) -> list[Op]:
         """Returns those for the spare keys, of which the generator knows nothing."""
-        repeated = {key: op for key, op in self._last_moves.items() if self.overwrites.is_checked_by_repeating(op)}
-        requests = [(update.key, update.value) for update in self._first_moves.values() if update.key not in repeated]
-        reads = self.overwrites.workload.final_ops(requests) if requests else []
-        return [*reads, *(replace(update, process=ASKED_BY_ANYBODY) for update in repeated.values())]
+        requests = [(update.key, update.value) for update in self._first_moves.values()]
+        return build_final_ops(self.overwrites.workload, requests, self._last_moves.values())

@@ -8,17 +8,19 @@ fails if the expected value was lost. Appends, increments and transfers erase no
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from msgspec.structs import replace
 
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
+from splitbrain.workloads.locks import LOCK, OWNED_LOCK, REENTRANT_LOCK
 from splitbrain.workloads.ordered.kinds import PLAIN_KEYS
 from splitbrain.workloads.queues import PILE_MODELS
 from splitbrain.workloads.transactions import MAX_STEPS
 from splitbrain.workloads.workload import REGISTER_MODELS, Workload
 
+FIRST_SPARE_NUMBER = 1_000_000  # far beyond the generators' keys
 WHOLE_KEY = ""
 KEY_NUMBER = re.compile(r"\d+")
 QUEUE_MODELS = PILE_MODELS | {"work-queue", "unordered-work-queue"}
@@ -57,10 +59,6 @@ class Overwrites:
     def build_successor(self, update: Op) -> Op | None:
         """Returns the only update that can follow this one on a spare key, or None if any can."""
         return None
-
-    def is_checked_by_repeating(self, update: Op) -> bool:
-        """Returns whether a loss of this update shows only in that it succeeds again."""
-        return False
 
 
 class ElementOverwrites(Overwrites):
@@ -104,10 +102,6 @@ class LockOverwrites(Overwrites):
     def build_successor(self, update: Op) -> Op | None:
         process = update.process if self.workload.owned else ASKED_BY_ANYBODY
         return replace(update, f="release", process=process) if update.f == "acquire" else None
-
-    def is_checked_by_repeating(self, update: Op) -> bool:
-        """A fenced lock belongs to a client, which the final phase cannot choose."""
-        return update.f == "release" and not self.workload.owned
 
 
 class TransactionOverwrites(Overwrites):
@@ -174,6 +168,22 @@ class UnknownOverwrites(Overwrites):
 
     def is_blind(self, update: Op) -> bool:
         return True
+
+
+def is_checked_by_repeating(update: Op) -> bool:
+    """Returns whether this, as the last update of its key, is sent again in place of the key's final operation.
+
+    That is the release of a spare lock. A fenced lock belongs to a client, which the final phase cannot choose.
+    """
+    is_release = update.f == "release" and update.workload in {LOCK.name, OWNED_LOCK.name, REENTRANT_LOCK.name}
+    return is_release and any(int(number) >= FIRST_SPARE_NUMBER for number in KEY_NUMBER.findall(update.key))
+
+
+def build_final_ops(workload: Workload, requests: Iterable[tuple[str, Any]], last_updates: Iterable[Op]) -> list[Op]:
+    """Takes the keys and arguments that were used, and the last acknowledged update of any of those keys."""
+    repeated = {op.key: Op(op.workload, op.f, op.key, op.value) for op in last_updates if is_checked_by_repeating(op)}
+    others = [(key, value) for key, value in requests if key not in repeated]
+    return [*(workload.final_ops(others) if others else ()), *repeated.values()]
 
 
 def _renumber(key: str, number: int) -> str:

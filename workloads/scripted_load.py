@@ -17,6 +17,7 @@ import msgspec
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 from splitbrain.workloads.load import NEVER, Invocation, TimeoutSampler
+from splitbrain.workloads.overwrites import build_final_ops
 
 NO_PROCESS = -2
 """An `Op.process` that matches no client, so the run loop skips the operation."""
@@ -65,6 +66,7 @@ class ScriptedLoad:
         self._overdue: list[PlannedOp] = []
         self._timeouts = timeouts
         self._lock_owners: dict[str, int] = {}  # Maps each lock's key to the process that acquired the lock.
+        self._last_lock_updates: dict[str, Op] = {}  # the acknowledged ones, by key
         # This holds the key and value of every planned operation, grouped by workload.
         self._keys_and_values: dict[str, list[tuple[str, Any]]] = {}
         for planned in operations:
@@ -105,6 +107,8 @@ class ScriptedLoad:
 
     def observe(self, op: Op) -> None:
         """Notes which process holds each lock, so that the same process can release it. Ignores all other results."""
+        if op.f in {"acquire", "release"} and op.type == "ok":
+            self._last_lock_updates[op.key] = op
         if op.f == "acquire" and op.type == "ok":
             self._lock_owners[op.key] = op.process
         elif op.f == "release" and op.type != "info":
@@ -113,5 +117,6 @@ class ScriptedLoad:
     def final_ops(self) -> list[Op]:
         ops = []
         for name in sorted(self._keys_and_values):
-            ops += WORKLOADS[name].final_ops(self._keys_and_values[name])
+            updates = (op for op in self._last_lock_updates.values() if op.workload == name)
+            ops += build_final_ops(WORKLOADS[name], self._keys_and_values[name], updates)
         return ops

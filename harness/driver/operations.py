@@ -27,6 +27,7 @@ from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 from splitbrain.workloads.load import Invocation
+from splitbrain.workloads.overwrites import is_checked_by_repeating
 
 ANY_IDLE_WORKER = -1
 SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got a response")
@@ -225,8 +226,8 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:
     """Records the result of a read or write that tests the cluster after all faults have ended."""
-    workload, guard = WORKLOADS[completed.workload], loop.find_guard(completed.workload)
-    is_read = completed.f == workload.final or (guard and guard.overwrites.is_checked_by_repeating(invoked))
+    workload = WORKLOADS[completed.workload]
+    is_read = completed.f == workload.final or is_checked_by_repeating(invoked)
     if is_read:
         loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)
     if not _was_served(completed, completion):

@@ -37,7 +37,7 @@ from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
-from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER
+from splitbrain.workloads.overwrites import FIRST_SPARE_NUMBER
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
 
 NODES = ("n1", "n2", "n3")

@@ -29,8 +29,10 @@ from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.evidence import FIRST_SPARE_NUMBER, EvidenceGuard
+from splitbrain.workloads.evidence import EvidenceGuard
 from splitbrain.workloads.generator import GENERATOR_VERSION, Op
+from splitbrain.workloads.overwrites import FIRST_SPARE_NUMBER
+from splitbrain.workloads.scripted_load import PlannedOp, ScriptedLoad
 from tests.support.harness.fake_cluster import FakeCluster
 
 SERVICE_NS = 4 * MILLISECOND  # The node is slower than the load, so all clients have a request in flight.
@@ -234,6 +236,28 @@ def test_correct_lock_server_passes_and_clients_compete_for_its_locks_until_the_
     assert max(Counter(each["key"] for each in acquires if not is_spare(each)).values()) > 1
     assert releases
     assert all(map(is_spare, releases))
+
+
+@pytest.mark.parametrize("key, final", [(f"l{FIRST_SPARE_NUMBER}", ("release", 7)), ("l3", ("acquire", 0))])
+def test_replay_repeats_the_last_release_of_a_spare_lock(key, final):
+    load = ScriptedLoad([PlannedOp(0, 0, "lock", f, key, 7) for f in ("acquire", "release")], timeouts=None)
+    for f in ("acquire", "release"):
+        load.observe(Op("lock", f, key, 7, "ok", process=0))
+    assert load.final_ops() == [Op("lock", final[0], key, final[1])]
+
+
+def test_fenced_lock_of_a_lost_client_does_not_block_the_spare_locks():
+    guard = EvidenceGuard(find_overwrites("fenced-lock"), Random(1), max_wait_ns=0, is_at_risk=True)
+    guard.record_invocation(Op("fenced-lock", "acquire", "fl1"), process=0)
+    sent = []
+    for process in range(1, 20):
+        moved = guard.choose_substitute(Op("fenced-lock", "release", "fl1", process=0), now_ns=0)
+        if moved.process != 1:  # That client is gone once it has acquired its lock.
+            guard.record_invocation(moved, process)
+            guard.record_completion(replace(moved, process=process), "ok", invoked_ns=0)
+            sent.append(moved.f)
+    assert len(sent) == 18
+    assert "release" in sent
 
 
 def test_loss_at_a_triggered_kill_is_reported():
