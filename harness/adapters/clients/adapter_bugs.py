@@ -18,6 +18,7 @@ from __future__ import annotations
 import dis
 import errno
 import os
+import socket
 import threading
 from collections.abc import Hashable, Iterator
 from types import TracebackType
@@ -34,8 +35,7 @@ PROGRAMMING_ERRORS = (
     TypeError,
     ZeroDivisionError,
 )
-# EADDRNOTAVAIL means that the client's ports are used up.
-SHORTAGE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EADDRNOTAVAIL})
+SHORTAGE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 MAX_CAUSES = 20
 # An operation's error starts with this code if the adapter reported success although the store sent an HTTP error.
 IGNORED_HTTP_ERROR = "ignored-http-error"
@@ -65,6 +65,8 @@ def find_shortage(error: BaseException) -> BaseException | None:
     """
     for cause in _iter_causes(error):
         is_shortage = isinstance(cause, OSError) and cause.errno in SHORTAGE_ERRNOS
+        if isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL:  # also for ::1 without IPv6
+            is_shortage = _are_ports_used_up()
         if isinstance(cause, RuntimeError) and (innermost := _find_innermost_entry(cause)):
             is_shortage = innermost.tb_frame.f_code is threading.Thread.start.__code__
         if is_shortage and cause.__traceback__ and not _comes_from_raise_statement(cause):
@@ -74,6 +76,15 @@ def find_shortage(error: BaseException) -> BaseException | None:
     except OSError as shortage:
         return OSError(shortage.errno, shortage.strerror) if shortage.errno in SHORTAGE_ERRNOS else None
     return None
+
+
+def _are_ports_used_up() -> bool:
+    try:
+        with socket.socket() as probe:
+            probe.bind(("", 0))
+    except OSError:
+        return True
+    return False
 
 
 def _iter_causes(error: BaseException | None) -> Iterator[BaseException]:

@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import queue
+import socket
 import sys
 import threading
 from pathlib import Path
@@ -64,6 +65,14 @@ def test_shortage_of_a_system_call_is_found_behind_a_librarys_own_error() -> Non
 def test_any_error_is_a_shortage_while_no_descriptor_can_be_opened() -> None:
     with patch("os.open", side_effect=OSError(errno.ENFILE, "Too many open files in system")):
         assert find_shortage(RuntimeError("connection failed")).errno == errno.ENFILE
+
+
+def test_unavailable_address_is_a_shortage_only_if_the_ports_are_used_up() -> None:
+    with socket.socket() as unbound:
+        error = catch(lambda: unbound.bind(("192.0.2.1", 0)))  # It is no address of this machine.
+    assert (error.errno, find_shortage(error)) == (errno.EADDRNOTAVAIL, None)
+    with patch("socket.socket.bind", side_effect=OSError(errno.EADDRINUSE, "Address already in use")):
+        assert find_shortage(error) is error
 
 
 def test_thread_that_cannot_start_is_a_shortage_but_a_second_start_is_none() -> None:
