@@ -59,7 +59,7 @@ def evaluate_cut_criteria(log: RunLog) -> list[PassCriterion]:
         details = [f"{sharing}, but nothing was sent over a link while it was cut"]
         advice = ADVICE_MORE_TRAFFIC
     observed = "\n".join(["none", *details])
-    return [PassCriterion(CRITERION_NAME, "at least 1", observed, met=False, advice=advice, is_about_depth=True)]
+    return [PassCriterion(CRITERION_NAME, "at least 1", observed, met=False, advice=advice, is_about_depth=not unseen)]
 
 
 def describe_idle_cuts(log: RunLog) -> Iterator[str]:

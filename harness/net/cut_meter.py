@@ -50,7 +50,7 @@ class CutMeter:
             self._counter = self._network
 
     def begin_cut(self, pairs: Iterable[AddressPair]) -> None:
-        """Packets that are held back are counted only some time after their release, so never end such a cut."""
+        """Packets that are held back are counted only some time after their release, so such a cut ends no sooner."""
         with self._lock:
             if self._counter and (cut := self._select_links(pairs)):
                 self._cuts.add(cut)
@@ -58,7 +58,7 @@ class CutMeter:
                     self._open_cuts.append((cut, _sum_counts(self._read_counts(), cut)))
 
     def end_cut(self, pairs: Iterable[AddressPair]) -> None:
-        """Call this before the links are unblocked."""
+        """Call this before the links are unblocked, or once the held packets have arrived."""
         cut = self._select_links(pairs)
         with self._lock:
             opened = next((each for each in self._open_cuts if each[0] == cut), None)

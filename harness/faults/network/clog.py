@@ -84,6 +84,8 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, pairs=len(pairs))
         lifecycle.await_effect_and_heal_request(probe_links_clogged)
     lifecycle.await_recovery(probe_links_open)
+    if holds_packets:
+        partitions.meter.end_cut(pairs)
 
 
 CLOG = FaultType(

@@ -70,6 +70,7 @@ def test_cut_that_met_nothing_matters_if_it_should_have_separated_the_nodes(used
     log = make_log(SHARED_BY_N1_AND_N2, used_links, cuts)
     assert [criterion.advice for criterion in evaluate_cut_criteria(log)] == ([advice] if advice else [])
     assert list(describe_idle_cuts(log))
+    assert all(each.is_about_depth == (advice == ADVICE_MORE_TRAFFIC) for each in evaluate_cut_criteria(log))
 
 
 @pytest.mark.parametrize(
@@ -226,6 +227,14 @@ def test_run_is_not_tested_enough_if_the_nodes_talk_past_its_cuts(run_store, net
     analysis = analyze_run(log)
     assert analysis.outcome == Outcome.VIOLATION
     assert CRITERION_NAME not in [finding.subject for finding in analysis.findings]
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_clog_does_not_meet_traffic_that_comes_after_its_end(run_store):
+    log = run_store("namespaces", "greeting", "clog:n1", "kill:n2")
+    assert log.faults.peer_traffic.used_links
+    assert not log.faults.peer_traffic.was_met
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 With `tcp`, `kept-tcp`, `udp` and `unix`, n1 has all registers, and the others forward each request to it. With `shards`
 each key lives on one node, and with `mirrors` the clients write to every node. In both, the nodes never talk.
+`greeting` is like `unix`, but a node knocks at n1 over TCP when it starts.
 """
 
 import json
@@ -21,7 +22,7 @@ if __name__ != "__main__":
     from splitbrain.systems import System, http_request
 
     class Forwarding(System):
-        settings = {"peers": ("tcp", "kept-tcp", "udp", "unix", "shards", "mirrors")}  # noqa: RUF012 - as in the manual
+        settings = {"peers": ("tcp", "kept-tcp", "udp", "unix", "greeting", "shards", "mirrors")}  # noqa: RUF012
 
         def command(self, node, nodes):
             return [sys.executable, "-S", __file__, self.settings["peers"], node.address, nodes[0].host, nodes[0].data]
@@ -92,7 +93,10 @@ def main(peers, address, primary, primary_data):
     server_class, peer_address = socketserver.ThreadingTCPServer, (primary, PEER_PORT)
     if peers == "udp":
         server_class = socketserver.UDPServer
-    if peers == "unix":  # The folder's own path may be too long for a socket.
+    if peers == "greeting":
+        with socket.socket() as greeting:
+            greeting.connect_ex(peer_address)
+    if peers in {"unix", "greeting"}:  # The folder's own path may be too long for a socket.
         server_class = socketserver.ThreadingUnixStreamServer
         peer_address = f"/proc/self/fd/{os.open(primary_data, os.O_RDONLY)}/peer.sock"
     forwards = host != primary and peers not in {"shards", "mirrors"}
