@@ -51,7 +51,7 @@ from msgspec.structs import replace
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
-from splitbrain.harness.analysis.broken_properties import check_properties
+from splitbrain.harness.analysis.broken_properties import check_properties, describe_excused_properties
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, describe_checked_guarantee
 from splitbrain.harness.analysis.corrupted_nodes import make_note_about_file_damage
@@ -180,7 +180,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         disks,
         raft_logs,
         resources,
-        [*review.caveats, *caveats],
+        [*review.caveats, *describe_excused_properties(log), *caveats],
         review.symptoms,
         review.failures,
         review.excused_crashes,

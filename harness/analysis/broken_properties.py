@@ -1,6 +1,7 @@
 """Turns the properties that nodes have broken into violations, one for each name.
 
-The store itself says that this must never happen, so no fault excuses it.
+The store itself says that this must never happen. But stores also assert that their disk never fails, as NATS 2.15.1
+does. So an `unreachable` is excused if its details quote the error with which a fault has failed the node's calls.
 """
 
 from __future__ import annotations
@@ -8,7 +9,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
+from splitbrain.harness.cluster import Fault
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.nodes.assertions.records import ASSERTIONS_FILE, Assertion
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import RunLog
@@ -23,7 +27,8 @@ def check_properties(log: RunLog) -> list[Finding]:
     """Returns the earliest first, since it may have caused the others."""
     by_name: dict[str, list[Assertion]] = defaultdict(list)
     for assertion in sorted(log.nodes.broken_assertions, key=lambda each: each.at_ns):
-        by_name[assertion.name].append(assertion)
+        if not _find_excusing_fault(log, assertion):
+            by_name[assertion.name].append(assertion)
     groups = list(by_name.values())
     findings = [_make_finding(same, log.times.start_ns) for same in groups[:MAX_FINDINGS]]
     if len(groups) > MAX_FINDINGS:
@@ -31,6 +36,26 @@ def check_properties(log: RunLog) -> list[Finding]:
         evidence = f"the nodes broke more than {MAX_FINDINGS} properties\nnodes/*/{ASSERTIONS_FILE} lists them"
         findings.append(Finding(Outcome.VIOLATION, Check.PROPERTY, "more", evidence=evidence))
     return findings
+
+
+def describe_excused_properties(log: RunLog) -> list[str]:
+    faults = {each.name: fault for each in log.nodes.broken_assertions if (fault := _find_excusing_fault(log, each))}
+    if not faults:
+        return []
+    names = join_with_and([f"'{name}'" for name in sorted(faults)[:MAX_FINDINGS]])
+    causes = join_with_and(sorted({fault.id for fault in faults.values()}))
+    return [f"not judged: {names}, asserted to be unreachable, since the details quote the error of {causes}"]
+
+
+def _find_excusing_fault(log: RunLog, assertion: Assertion) -> Fault | None:
+    earlier = (step for step in log.faults.steps if step.at <= assertion.at_ns - log.times.start_ns)
+    exposures = {step.fault for step in earlier if assertion.node in step.resolved.get("nodes", ())}
+    for fault in log.schedule if assertion.is_unreachable else ():
+        fault_type = FAULT_TYPES[fault.family]
+        fails_calls = fault_type.fails_disks or fault_type.exhausts_memory or fault_type is COMPOUND
+        if fault.id in exposures and fails_calls and fault_type.call_error.search(assertion.details):
+            return fault
+    return None
 
 
 def _make_finding(same: Sequence[Assertion], start_ns: int) -> Finding:

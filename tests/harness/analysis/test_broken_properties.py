@@ -43,6 +43,29 @@ def test_property_is_one_violation_at_its_first_node_even_under_a_fault(run):
 
 
 @pytest.mark.parametrize(
+    "family, changes, is_excused",
+    [
+        ("disk", {}, True),
+        ("disk", {"seconds": 7}, True),
+        ("disk", {"seconds": 1}, False),
+        ("disk", {"node": "n1"}, False),
+        ("disk", {"details": '{"err": "entry 88 was overwritten"}'}, False),
+        ("disk", {"is_unreachable": False}, False),
+        ("memory", {}, False),
+        ("kill", {}, False),
+    ],
+)
+def test_unreachable_that_quotes_an_injected_error_is_excused(run, family, changes, is_excused):
+    """NATS 2.15.1 reaches this one whenever a write fails."""
+    run.add_fault(family, "n2", 2, 5)
+    details = '{"err": "write msgs/2.blk: no space left on device", "n.group": "S-R3F"}'
+    fields = {"node": "n2", "seconds": 3, "is_unreachable": True, "details": details, **changes}
+    break_property(run, "Raft encountered write error", **fields)
+    assert any(each.is_violation for each in run.analyze_findings()) is not is_excused
+    assert any("Raft encountered write error" in each for each in run.analysis.caveats) is is_excused
+
+
+@pytest.mark.parametrize(
     "one, other", [("wal", "wal/synced"), ("rule 1", "rule 2"), ("restarted", "a"), ("leader", "leader: a"), ("", "a")]
 )
 def test_mark_covers_only_its_own_property(run, one, other):
