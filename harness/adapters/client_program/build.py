@@ -9,9 +9,9 @@ import fcntl
 import os
 import shlex
 import shutil
-import subprocess
 
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
+from splitbrain.harness.adapters.preparation.build_command import run_build_command
 from splitbrain.harness.adapters.preparation.build_environment import make_environment, make_revision_environment
 
 MAX_BUILD_OUTPUT_LINES = 30
@@ -50,22 +50,14 @@ def _run_make(program: ClientProgram, environment: dict[str, str]) -> None:
     try:
         # The lock keeps parallel test runs from building the program at the same time.
         fcntl.flock(folder_fd, fcntl.LOCK_EX)
-        build = subprocess.run(
-            program.make,
-            cwd=program.folder,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            check=False,
-        )
+        build = run_build_command(program.make, program.folder, environment)
     except OSError as error:
         raise ClientProgramError(
             f"the client program cannot be built: {program.make[0]}: {error.strerror}. Install it, or correct `make`"
         ) from error
     finally:
         os.close(folder_fd)
-    if build.returncode != 0:
-        output = build.stdout.decode(errors="replace").splitlines()[-MAX_BUILD_OUTPUT_LINES:]
-        headline = f"the client program cannot be built: `{shlex.join(program.make)}` failed in {program.folder}"
-        raise ClientProgramError("\n".join([headline, *output]))
+    if build.problem:
+        problem = build.problem if build.has_timed_out else "failed"
+        headline = f"the client program cannot be built: `{shlex.join(program.make)}` {problem} in {program.folder}"
+        raise ClientProgramError("\n".join([headline, *build.last_lines[-MAX_BUILD_OUTPUT_LINES:]]))

@@ -19,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.preparation.build_command import run_build_command
 from splitbrain.harness.adapters.preparation.build_environment import make_environment, make_revision_environment
 from splitbrain.harness.adapters.preparation.git.build_cache import SIZE_VARIABLE, BuildCache, CacheEntry, remove_folder
 from splitbrain.harness.adapters.preparation.git.checkout import BorrowingClone
@@ -35,10 +36,12 @@ REUSED_SUFFIX = "-reused"
 
 # Of the working trees that this process, or the one that has forked it, has built; by their workspace.
 _built_digests: dict[Path, str] = {}
+# The errors of their builds that ran out of time, by folder, command and sources. No run waits for one again.
+_hung_builds: dict[tuple[Path, str, str], str] = {}
 
 
 class BuildError(UsageError):
-    """The store's `make` has ended with an error."""
+    """The store's `make` has ended with an error, or has run out of time."""
 
 
 class FullDiskError(ClusterError):
@@ -78,7 +81,7 @@ def build_store_from_source(
     cache = BuildCache()
     store = _hash_words([*build_command, str(repository.folder)])
     if kind != "git":
-        return _build_working_tree(repository, build_command, print_message, cache.lock_workspace(store))
+        return _build_working_tree(repository, build_command, print_message, cache.lock_workspace(store, print_message))
     commit = repository.resolve_commit(revision)
     builder = _RevisionBuilder(repository, commit, build_command, print_message, cache, store)
     try:
@@ -102,8 +105,9 @@ def _build_working_tree(
         digest = repository.hash_working_tree()
         if not digest or _built_digests.get(workspace.folder) != digest:
             _built_digests.pop(workspace.folder, None)
-            _run_build_command(
-                repository.folder, command, make_environment(repository.folder), "the store", print_message
+            folder = repository.folder
+            _run_make(
+                folder, command, make_environment(folder), "the store", print_message, repository.hash_working_tree
             )
             digest = _built_digests[workspace.folder] = repository.hash_working_tree()
     finally:
@@ -135,7 +139,7 @@ class _RevisionBuilder:
     def find_or_build(self, *, reuse: bool) -> BuiltSources:
         entry = self._find(reuse=reuse)
         if entry is None:
-            workspace = self._cache.lock_workspace(self._store)
+            workspace = self._cache.lock_workspace(self._store, self._print_message)
             try:
                 # Another process may have built the revision while this one waited.
                 entry = self._find(reuse=reuse) or self._build(workspace, reuse=reuse)
@@ -208,7 +212,8 @@ class _RevisionBuilder:
         BorrowingClone(self._repository, clone).check_out(self._commit, self._print_message)
         folder = clone / self._prefix
         environment = make_revision_environment(folder)
-        _run_build_command(folder, self._command, environment, f"revision {self._commit[:12]}", self._print_message)
+        target = f"revision {self._commit[:12]}"
+        _run_make(folder, self._command, environment, target, self._print_message, lambda: self._commit)
 
 
 def _hash_words(words: Sequence[str]) -> str:
@@ -226,29 +231,30 @@ def _copy_folder(source: Path, target: Path) -> None:
         raise OSError(process.stderr.strip().rpartition("\n")[2])
 
 
-def _run_build_command(
-    folder: Path, make: Sequence[str], environment: Mapping[str, str], target: str, print_message: Callable[[str], None]
+def _run_make(
+    folder: Path,
+    make: Sequence[str],
+    environment: Mapping[str, str],
+    target: str,
+    print_message: Callable[[str], None],
+    identify_sources: Callable[[], str],
 ) -> None:
     """Runs `make` in a folder. Raises `UsageError` with the last lines of the output if it fails."""
     if not make:
         return
     command = shlex.join(make)
+    if _hung_builds and (message := _hung_builds.get((folder, command, identify_sources()))):
+        raise BuildError(message)
     print_message(f"building {target}: {command}")
     try:
-        process = subprocess.run(
-            make,
-            cwd=folder,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            check=False,
-        )
+        result = run_build_command(make, folder, environment)
     except OSError as error:
         raise UsageError(f"{target} {CANNOT_BE_BUILT}: `{command}` in {folder}: {error.strerror}") from error
-    if process.returncode:
-        summary = f"{target} {CANNOT_BE_BUILT}: `{command}` ended with {process.returncode} in {folder}"
-        output = process.stdout.decode(errors="replace").rstrip().splitlines()
+    if result.problem:
+        summary, output = f"{target} {CANNOT_BE_BUILT}: `{command}` {result.problem} in {folder}", result.last_lines
         # A parallel build may print much more after it has found the disk full.
         causes = [line for line in output[:-BUILD_ERROR_LINES] if _mentions_full_disk(line)]
-        raise BuildError("\n".join([summary, *causes[:1], *output[-BUILD_ERROR_LINES:]]))
+        message = "\n".join([summary, *causes[:1], *output[-BUILD_ERROR_LINES:]])
+        if result.has_timed_out:
+            _hung_builds[folder, command, identify_sources()] = message
+        raise BuildError(message)

@@ -12,6 +12,7 @@ import os
 import shutil
 import stat
 import weakref
+from collections.abc import Callable
 from pathlib import Path
 
 from splitbrain.harness.cache_directory import cache_folder, select_unused
@@ -57,9 +58,13 @@ class BuildCache:
         self._workspaces = self._root / BUILDS_FOLDER / "workspaces"
         self._max_bytes = _read_max_bytes()
 
-    def lock_workspace(self, store: str) -> CacheEntry:
+    def lock_workspace(self, store: str, print_message: Callable[[str], None]) -> CacheEntry:
         """Waits until no other process builds this store."""
-        return CacheEntry(self._workspaces / store, fcntl.LOCK_EX)
+        folder = self._workspaces / store
+        with contextlib.suppress(OSError), lock_folder(folder, wait=False) as is_free:
+            if not is_free:
+                print_message("waiting for another Splitbrain process, which is building this store")
+        return CacheEntry(folder, fcntl.LOCK_EX)
 
     def open_revision(self, name: str) -> CacheEntry:
         return CacheEntry(self._revisions / name, fcntl.LOCK_SH)
