@@ -142,21 +142,22 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
 
     Regression tests and scenario files are exempt.
     """
-    seeds_by_plan: dict[Plan, set[int]] = {}
+    spans_by_plan: dict[Plan, list[range]] = {}
     for cell in cells:
         if cell.regression or cell.scenario:
             continue
-        earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
+        earlier_spans = spans_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), [])
         # Two configurations with equal settings are also duplicates if both have `seeds = "fresh"`. That option
         # generates seeds from the settings, so both would get the same seeds. Use -1 to stand for all generated seeds,
         # so that the loop below detects the duplicate.
-        seeds = (-1,) if cell.fresh else cell.all_seeds
-        for seed in seeds:
-            if seed in earlier_seeds:
-                noun, duplicate = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
+        spans = [range(seed, seed + 1) for seed in ((-1,) if cell.fresh else cell.listed_seeds)]
+        earlier_spans += spans or [range(cell.plan.seed, cell.plan.seed + cell.count)]
+        earlier_spans.sort(key=lambda span: span.start)
+        for first, second in itertools.pairwise(filter(None, earlier_spans)):
+            if second.start < first.stop:
+                noun, duplicate = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {second.start}")
                 label = format_campaign_configuration_label(cell.plan)
                 raise UsageError(f"the campaign {campaign_name} has the same {noun} twice: {label}, {duplicate}")
-            earlier_seeds.add(seed)
 
 
 def _load_regression_cells(campaign: Campaign, file: Path) -> list[Cell]:

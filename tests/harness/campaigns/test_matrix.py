@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.campaigns import matrix as matrix_module
@@ -73,6 +74,14 @@ def test_fresh_seeds_differ_between_campaigns_and_are_stored_in_their_metadata(t
     reports = [run_nightly_campaign(tmp_path, runner=runner) for runner in runners]
     assert len({*runners[0].seeds, *runners[1].seeds}) == 6
     assert [report.metadata.cells[0].plan.seed for report in reports] == [runner.seeds[0] for runner in runners]
+
+
+def test_long_ranges_of_seeds_are_compared_without_listing_them():
+    first = Matrix(seeds="1..10000000000", block=1_000_000, clusters=("sim",))
+    adjacent, overlapping = (replace(first, seeds=f"{seed}..{seed + 1}") for seed in (10**10 + 1, 10**10))
+    assert len(expand_to_cells(Campaign("long", (first, adjacent)))) == 2
+    with pytest.raises(UsageError, match=r"same run twice.*seed 10000000000"):
+        expand_to_cells(Campaign("long", (overlapping, first)))
 
 
 @pytest.mark.parametrize(
