@@ -119,20 +119,23 @@ class NightBisections:
             ]
 
     def _advance_searches(self, searches: Sequence[NightSearch], has_time_for: HasTime) -> None:
-        write_bisections(self._folder, [each.bisection for each in searches])
+        def save() -> None:
+            write_bisections(self._folder, [each.bisection for each in searches])
+
+        save()
         for search in searches:
             if search.bisection.is_open and has_time_for(0):
                 self._progress.print_message(f"bisecting {search.bisection.name}")
                 found = (each.bisection.culprit for each in searches if each.bisection.signature)
                 culprits = frozenset(culprit.commit for culprit in found if culprit)
                 try:
-                    search.advance(has_time_for, self._max_jobs, culprits, self._progress)
+                    search.advance(has_time_for, self._max_jobs, culprits, self._progress, save)
                 except Exception as error:  # The other searches must go on.
                     logger.exception("the bisection of %s has ended with an error", search.bisection.name)
                     problem = f"{type(error).__name__}: {error}".partition("\n")[0]
                     search.bisection = replace(search.bisection, reason=f"{problem}; {UNFINISHED_REASON}")
                 finally:
-                    write_bisections(self._folder, [each.bisection for each in searches])
+                    save()
 
 
 def _estimate_run_seconds(results: CampaignResults, subject: Subject) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import time
 from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -47,6 +48,7 @@ from splitbrain.harness.util.text import format_count
 # A rare bug is often first seen long after its commit, however clean the good end has looked.
 OLDER_PRIOR = 0.3
 MAX_BATCHES = 1_000  # in all nights, so that no bisection takes its share of the budget forever
+SAVE_INTERVAL_SECONDS = 5
 UNFINISHED_REASON = "the next night continues it"
 # Those of `run` that `bisect --limit` has too. All take a value.
 SLOWDOWN_OPTIONS = ("--system", "--set", "--cluster", "--nodes", "--workload", "--faults", "--concurrency")
@@ -58,6 +60,7 @@ class NightSearch:
     def __init__(self, subject: Subject, folder: Path, metadata: CampaignMetadata, history: StoreHistory) -> None:
         self.bisection = subject.bisection
         self._history = history
+        self._save: Callable[[], None] = lambda: None
         self._folder = folder
         self._campaign_file = metadata.file
         self._cell = metadata.cells[subject.cell]
@@ -70,9 +73,15 @@ class NightSearch:
             self.bisection = replace(self.bisection, suspects=suspects, reason=UNFINISHED_REASON, command=command)
 
     def advance(
-        self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
+        self,
+        has_time_for: HasTime,
+        max_jobs: int,
+        culprits: frozenset[str],
+        progress: ProgressReporter,
+        save: Callable[[], None],
     ) -> None:
-        """`culprits` are the commits of the night's other failures."""
+        """`culprits` are the commits of the night's other failures. Calls `save` when the record has further runs."""
+        self._save = save
         bisection = self.bisection
         if not bisection.limit:
             self._search_failure(has_time_for, max_jobs, culprits, progress)
@@ -149,13 +158,26 @@ class NightSearch:
         max_runs: int,
         progress: ProgressReporter,
     ) -> None:
-        def run() -> None:
-            runner.run_search(lambda seconds: search.run_count < max_runs and has_time_for(seconds))
+        next_save = time.monotonic()
+
+        def may_continue(seconds: float) -> bool:
+            nonlocal next_save
+            if time.monotonic() >= next_save and search.run_count:
+                self._record_progress(search)
+                next_save = time.monotonic() + SAVE_INTERVAL_SECONDS
+            return search.run_count < max_runs and has_time_for(seconds)
 
         try:
-            search.run_into_merges(run, self._history, progress)
+            search.run_into_merges(lambda: runner.run_search(may_continue), self._history, progress)
         finally:
             self._record_search(search, has_runs_left=search.run_count < max_runs)
+
+    def _record_progress(self, search: Search) -> None:
+        """Keeps the evidence, in case the night is killed. The conclusion waits for the end of the search."""
+        self.bisection = replace(
+            self.bisection, runs=search.run_count, commits=tuple(search.commits), search=search.state
+        )
+        self._save()
 
     def _record_search(self, search: Search, *, has_runs_left: bool) -> None:
         conclusion = search.conclude()

@@ -355,6 +355,28 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
     assert project.play(14, matrix=Matrix(seeds="1")) == []
 
 
+def test_killed_night_has_saved_the_runs_of_its_bisection(project, monkeypatch):
+    monkeypatch.setattr(night_search, "SAVE_INTERVAL_SECONDS", 0)
+    run_commit, results, copy = project.run_commit, project.folder / "results", project.folder / "at the kill"
+
+    def copy_results_in_fifth_run(kind, commit):
+        if len(project.bisected) == 4:
+            shutil.copytree(results, copy, symlinks=True)
+        return run_commit(kind, commit)
+
+    project.play(0)
+    project.run_commit = copy_results_in_fifth_run
+    project.play(12, 4)
+    shutil.rmtree(results)
+    copy.rename(results)
+    (saved,) = read_bisections(project.report.folder)
+    assert (saved.state, saved.runs) == (UNFINISHED, 4)
+    assert sum(each.failures + each.passes for each in saved.commits) >= 3
+    project.run_commit = run_commit
+    bisections = project.play(12, 4)
+    assert (project.find_culprit(bisections), bisections[0].runs) == (6, 4 + len(project.bisected))
+
+
 def test_night_without_time_for_a_run_lists_every_commit_of_the_range(project, monkeypatch):
     monkeypatch.setattr(night_search.NightSearch, "advance", lambda *_: None)
     project.play(0)
