@@ -1,4 +1,4 @@
-"""Creates, writes, prunes and finds the folders of runs, and maintains the `latest` links to them.
+"""Creates, writes and finds the folders of runs, and maintains the `latest` links to them.
 
 Each file is either replaced atomically or appended to line by line. So a crash while a run is being checked or reported
 does not lose the results written so far.
@@ -6,22 +6,18 @@ does not lose the results written so far.
 
 from __future__ import annotations
 
-import contextlib
 import datetime as dt
 import errno
-import mmap
 import os
 import re
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from splitbrain.harness.nodes.shortened_logs import keep_ranges
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode, temporary_path_for, write_atomically
@@ -29,13 +25,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB
-MAX_NODE_FILES_BYTES = 50 * MIB  # The limit on the total size of the nodes' logs and data files that a run keeps.
-MAX_LOG_BYTES = 4 * MIB
 CAMPAIGN_SUMMARY_FILE = "findings.json"  # A campaign writes it beside its runs when it ends.
-LEFT_OUT_FILE = "left-out.txt"  # This file in a run's nodes/ folder lists the files that were pruned to save space.
-NODE_EVENTS_FILE = "events.jsonl"  # A node's event file is never pruned, because reports are generated from it.
-FAILURE_WINDOW_SECONDS = 5
-TEXT_SNIFF_BYTES = 4096
 DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 
 
@@ -88,85 +78,6 @@ class RunFolder:
         for data_dir in self.path.glob("nodes/*/data"):
             shutil.rmtree(data_dir, ignore_errors=True)
 
-    def prune_node_files(
-        self, failure_time: Callable[[], float], error_ranges: Sequence[tuple[Path, int, int]] = ()
-    ) -> int:
-        """Shrinks the nodes' files to a total of `MAX_NODE_FILES_BYTES`, and returns the number of bytes removed.
-
-        Each node's events.jsonl is always kept. Logs have priority over data files, and small files over large ones.
-
-        The callback `failure_time` returns the Unix time at which the run failed, so that the log lines around that
-        time can be kept. The callback is slow, so it is called only if the files exceed the limit.
-        The byte ranges in `error_ranges` are kept too.
-        """
-        nodes_dir = self.path / "nodes"
-        paths = [
-            path
-            for path in nodes_dir.rglob("*")
-            if path.is_file() and not path.is_symlink() and path.name != NODE_EVENTS_FILE
-        ]
-        files = sorted((not _is_text_log(path), path.stat().st_size, path) for path in paths)
-        remaining_bytes = MAX_NODE_FILES_BYTES
-        if sum(size for _, size, _ in files) <= remaining_bytes:
-            return 0
-        failed_at = failure_time()
-        removed_bytes: dict[Path, int] = {}
-        for is_data, size, path in files:
-            new_size = size
-            # Pruning may fail if another user owns the file. In that case, leave the file as it is.
-            with contextlib.suppress(OSError):
-                if not is_data and size > MAX_LOG_BYTES:
-                    new_size = _shorten_log(path, failed_at, (each[1:] for each in error_ranges if each[0] == path))
-                if new_size > remaining_bytes:
-                    path.unlink()
-                    new_size = 0
-            remaining_bytes -= new_size
-            if new_size < size:
-                removed_bytes[path.relative_to(nodes_dir)] = size - new_size
-        if removed_bytes:
-            lines = [f"{size} bytes of {format_path_as_valid_unicode(path)}\n" for path, size in removed_bytes.items()]
-            (nodes_dir / LEFT_OUT_FILE).write_text("".join(lines))
-        return sum(removed_bytes.values())
-
-
-def has_node_data(folder: Path) -> bool:
-    """Returns whether a stored run has kept its nodes' data directories whole."""
-    left_out = folder / "nodes" / LEFT_OUT_FILE
-    return any(folder.glob("nodes/*/data")) and not (left_out.exists() and b"/data/" in left_out.read_bytes())
-
-
-def _is_text_log(path: Path) -> bool:
-    """Returns whether a file has a log-like name and contains text. This excludes binary write-ahead logs."""
-    has_log_name = "log" in path.name.lower() or path.suffix in {".err", ".out", ".txt"}
-    if not has_log_name or not os.access(path, os.R_OK):
-        return False
-    with path.open("rb") as file:
-        return b"\0" not in file.read(TEXT_SNIFF_BYTES)
-
-
-def _shorten_log(log: Path, failed_at: float, errors: Iterable[tuple[int, int]]) -> int:
-    """Cuts a log down to its start, its end, its errors, and the time when the run failed. Returns the new size."""
-    section_bytes = MAX_LOG_BYTES // 3
-    with log.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as text:
-        starts = (0, _find_line_near_time(text, failed_at), len(text) - section_bytes)
-        shortened = keep_ranges(text, [*errors, *((start, start + section_bytes) for start in starts)])
-    log.write_bytes(shortened)
-    return len(shortened)
-
-
-def _find_line_near_time(text: mmap.mmap, unix_time: float) -> int:
-    """Returns the offset of a log line that was written within a few seconds of `unix_time`, or 0 if none is found.
-
-    The log's time zone is unknown. So this searches only for the minutes and seconds, as in `:42:07`, which are the
-    same in nearly all time zones.
-    """
-    for offset_seconds in range(-FAILURE_WINDOW_SECONDS, FAILURE_WINDOW_SECONDS):
-        timestamp = dt.datetime.fromtimestamp(unix_time + offset_seconds, dt.UTC)
-        position = text.find(f":{timestamp:%M:%S}".encode())
-        if position >= 0:
-            return text.rfind(b"\n", 0, position) + 1
-    return 0
-
 
 def create_unique_folder(path: Path) -> Path:
     """Creates a new folder. If a concurrent or earlier run has taken the name, a number is appended to it."""
@@ -192,6 +103,16 @@ def is_disk_nearly_full(folder: Path) -> bool:
 
 def require_writable_results_dir(results_dir: Path) -> None:
     """Creates the results folder, and raises `ResultsWriteError` if it is not writable or has too little space."""
+    create_results_dir(results_dir)
+    if (free_bytes := shutil.disk_usage(results_dir).free) < MIN_FREE_BYTES:
+        raise ResultsWriteError(
+            f"only {free_bytes // MIB} MiB are free at {results_dir}; a run needs {MIN_FREE_BYTES // MIB} MiB:"
+            " free some space or choose another place with --out"
+        )
+
+
+def create_results_dir(results_dir: Path) -> None:
+    """Raises `ResultsWriteError` if it is not writable."""
     absolute_path = str(results_dir.absolute())
     if format_path_as_valid_unicode(absolute_path) != absolute_path:
         raise ResultsWriteError(
@@ -206,16 +127,10 @@ def require_writable_results_dir(results_dir: Path) -> None:
             (results_dir / ".gitignore").write_text("*\n")
         with tempfile.TemporaryFile(dir=results_dir):
             pass
-        free_bytes = shutil.disk_usage(results_dir).free
     except OSError as error:
         raise ResultsWriteError(
             f"cannot write results to {results_dir}: {error.strerror}; choose another place with --out"
         ) from error
-    if free_bytes < MIN_FREE_BYTES:
-        raise ResultsWriteError(
-            f"only {free_bytes // MIB} MiB are free at {results_dir}; a run needs {MIN_FREE_BYTES // MIB} MiB:"
-            " free some space or choose another place with --out"
-        )
 
 
 def _replace_symlink(link: Path, target: Path) -> None:

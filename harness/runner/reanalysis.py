@@ -22,7 +22,7 @@ from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
-from splitbrain.harness.run_dir import LEFT_OUT_FILE
+from splitbrain.harness.run_pruning import LEFT_OUT_FILE
 from splitbrain.harness.runner.analyzed_run import join_analysis
 from splitbrain.harness.runner.result_masking import MASKING_CAVEAT
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log

@@ -30,7 +30,8 @@ from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
-from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, LEFT_OUT_FILE, MIB, RunFolder
+from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, MIB, RunFolder
+from splitbrain.harness.run_pruning import LEFT_OUT_FILE, prune_node_files
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.harness.runner.run_result import RunResult, make_run_result_from_analysis
 from splitbrain.harness.search.fault_coverage import SearchCoverage
@@ -240,7 +241,7 @@ def _log_and_ignore_errors(output_name: str, progress: ProgressReporter, user_me
 def _prune_node_files(folder: RunFolder, analysis: RunAnalysis, progress: ProgressReporter) -> None:
     """Shrinks the nodes' files if they are too large. A failure to do so does not affect the outcome."""
     try:
-        removed_bytes = folder.prune_node_files(lambda: _unix_time_of_failure(folder.path), analysis.error_ranges)
+        removed_bytes = prune_node_files(folder.path, lambda: _unix_time_of_failure(folder.path), analysis.error_ranges)
     except OSError as error:
         progress.print_message(f"the nodes' files could not be pruned: {error}")
         return

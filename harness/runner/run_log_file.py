@@ -24,7 +24,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.stored_form import decode_run_log, flatten_run_log
 from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE, NODE_MESSAGE_LOG
-from splitbrain.harness.run_dir import has_node_data
+from splitbrain.harness.run_pruning import has_node_data
 from splitbrain.harness.runner.result_masking import mask_run_log
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, temporary_path_for

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import datetime, tzinfo
 from pathlib import Path
 
 import pytest
@@ -76,39 +76,6 @@ def test_missing_or_ambiguous_run_is_a_usage_error(tmp_path: Path) -> None:
         RunFolder(tmp_path, "runs", label).write_json("run.json", {})
     with pytest.raises(UsageError, match="2 runs begin with '2'"):
         find_run_folder(tmp_path, "2")
-
-
-def test_pruning_keeps_events_and_the_log_lines_around_the_failure(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(run_dir, "MAX_NODE_FILES_BYTES", 40_000)
-    monkeypatch.setattr(run_dir, "MAX_LOG_BYTES", 9_000)
-    folder = RunFolder(tmp_path, "runs", "x")
-    node = folder.path / "nodes" / "n1"
-    (node / "data").mkdir(parents=True)
-    start = datetime(2026, 12, 22, 23, 59, 0, tzinfo=UTC)
-    lines = [f"{start + timedelta(seconds=number / 10):%Y-%m-%d %H:%M:%S} line {number}\n" for number in range(6000)]
-    files = {
-        "stdout.log": "".join(lines).encode(),
-        "events.jsonl": b"e" * 50_000,
-        "data/small": b"s" * 20_000,
-        "data/large": b"l" * 100_000,
-        "data/wal.log": b"\0" * 60_000,
-    }
-    for name, content in files.items():
-        (node / name).write_bytes(content)
-    failure_time = start + timedelta(hours=2, seconds=400)  # A node may log in another time zone.
-    removed_bytes = folder.prune_node_files(failure_time.timestamp)
-    remaining_files = {str(path.relative_to(node)) for path in node.rglob("*") if path.is_file()}
-    assert remaining_files == {"stdout.log", "events.jsonl", "data/small"}
-    log = (node / "stdout.log").read_text()
-    assert all(f"line {number}\n" in log for number in (0, 3960, 4000, 5999))
-    assert ("line 2000\n" in log, "line 3000\n" in log) == (False, False)
-    listing = (folder.path / "nodes" / "left-out.txt").read_text()
-    assert "100000 bytes of n1/data/large\n" in listing
-    assert "n1/stdout.log" in listing
-    assert removed_bytes == 160_000 + len(files["stdout.log"]) - len(log)
-    assert folder.prune_node_files(failure_time.timestamp) == 0
 
 
 def test_results_folder_is_ignored_by_git(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 import typer
 
-from splitbrain.harness import run_dir
+from splitbrain.harness import run_dir, run_pruning
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.review import node_exits
 from splitbrain.harness.analysis.review.excuses import Judgment, Ruling
@@ -100,15 +100,15 @@ def test_stored_log_has_no_secret(tmp_path, monkeypatch, secret):
 
 
 def test_shortened_log_keeps_its_errors(tmp_path, monkeypatch):
-    monkeypatch.setattr(run_dir, "MAX_NODE_FILES_BYTES", 100_000)
-    monkeypatch.setattr(run_dir, "MAX_LOG_BYTES", 9_000)
+    monkeypatch.setattr(run_pruning, "MAX_NODE_FILES_BYTES", 100_000)
+    monkeypatch.setattr(run_pruning, "MAX_LOG_BYTES", 9_000)
     folder = run_dir.RunFolder(tmp_path, "runs", "x")
     run = ScriptedRun(folder.path / "nodes")
     for seconds, text in enumerate(["serving\n" * 20_000, NIL, "serving\n" * 20_000]):
         run.write_output("n3", seconds, text)
     (live,) = run.analyze_findings()
     write_run_log(folder.path, run.log)
-    assert folder.prune_node_files(lambda: 0, run.analysis.error_ranges)
+    assert run_pruning.prune_node_files(folder.path, lambda: 0, run.analysis.error_ranges)
     assert analyze_run(read_run_log(folder.path)).findings[0] == live
 
 

@@ -16,7 +16,7 @@ import pandas as pd
 import pytest
 
 from splitbrain.checker import Budget, History, Model, Verdict
-from splitbrain.harness import run_dir
+from splitbrain.harness import run_pruning
 from splitbrain.harness.analysis import analyze
 from splitbrain.harness.cluster import (
     ClusterError,
@@ -332,7 +332,7 @@ def test_lost_append_is_a_violation_with_a_counterexample(make_run: MakeRun, tmp
 
 @pytest.mark.thorough
 def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(run_dir, "MAX_NODE_FILES_BYTES", 1000)
+    monkeypatch.setattr(run_pruning, "MAX_NODE_FILES_BYTES", 1000)
     messages: list[str] = []
 
     class RecordingProgress(SilentProgress):
