@@ -3,6 +3,7 @@
 - `config.py` reads the campaign's file.
 - `matrix.py` expands it into configurations (called cells in the code), each with its seeds.
 - `campaign_folder.py` creates or resumes the results folder.
+- `retention.py` frees space, and `night_repair.py` mends what earlier nights have left.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
 - `progress_journal.py` stores the results, and `tallies.py` counts them.
 - `auto_shrink.py`, `compare/`, `bisection/night.py` and `experiments.py` follow the last run.
@@ -15,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -25,12 +26,13 @@ from msgspec.structs import replace
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, BrokenNodeError, hash_source_files
 from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
+from splitbrain.harness.adapters.preparation.build_command import limit_builds
 from splitbrain.harness.adapters.preparation.git_builds import BuildError
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.bisection.night import NightBisections
 from splitbrain.harness.campaigns.bisection.slowdown_runner import make_comparison_plan
 from splitbrain.harness.campaigns.broken_builds import list_broken_builds
-from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder
+from splitbrain.harness.campaigns.campaign_folder import create_or_resume_campaign_folder, lock_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.compare.paired_runs import (
@@ -55,16 +57,16 @@ from splitbrain.harness.campaigns.known_failures import (
 )
 from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
+from splitbrain.harness.campaigns.night_repair import NightRepair
 from splitbrain.harness.campaigns.output.writer import withdraw_campaign_outputs, write_campaign_outputs
-from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
-from splitbrain.harness.campaigns.retention import delete_expired_runs
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, write_campaign_metadata
+from splitbrain.harness.campaigns.retention import delete_expired_runs, make_room
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
-from splitbrain.harness.config.plan import hide_plan_secrets
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
+from splitbrain.harness.run_dir import ResultsWriteError, create_results_dir, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
@@ -101,22 +103,26 @@ def run_campaign(
     began = time.monotonic()
     _warn_about_referenced_files(campaign, file, progress)
     cells = expand_campaign(campaign, file, campaign.name)
-    stores = _inspect_stores(cells, progress)
-    _validate_cells(campaign.name, cells, stores, out, progress)
-    digest = _compute_campaign_digest(cells, stores)
-    if any(cell.plan != hide_plan_secrets(cell.plan) for cell in cells):
-        # The adapters are loaded now, and what looked like a secret is a declared choice.
-        cells = expand_campaign(campaign, file, campaign.name)
-    require_writable_results_dir(out)
-    if pool is None:
-        if not max_jobs:
-            progress.print_message(f"planning for {describe_machine_limits()}")
-        pool = LocalProcessPool(parse_duration_seconds(campaign.timeout, "timeout"), max_jobs=max_jobs)
-    try:
+    timeout_seconds = parse_duration_seconds(campaign.timeout, "timeout")
+    has_results = out.is_dir()  # Otherwise the lock waits, so that a refused campaign leaves no folder behind.
+    with contextlib.ExitStack() as night, limit_builds(timeout_seconds):
+        deletions = _take_over_results(campaign, file, out, night, progress, fresh=fresh) if has_results else []
+        stores = _inspect_stores(cells, progress)
+        _validate_cells(campaign.name, cells, stores, out, progress)
+        digest = _compute_campaign_digest(cells, stores)
+        require_writable_results_dir(out)
+        if not has_results:
+            _take_over_results(campaign, file, out, night, progress, fresh=fresh)
+        if pool is None:
+            if not max_jobs:
+                progress.print_message(f"planning for {describe_machine_limits()}")
+            pool = LocalProcessPool(timeout_seconds, max_jobs=max_jobs)
+        night.enter_context(_reporting_write_errors(out))
         with contextlib.ExitStack() as locks:
             folder, metadata = create_or_resume_campaign_folder(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
+            metadata = _repair_earlier_nights(campaign, folder, metadata, deletions, pool, progress)
             bisections, commit_log = None, CommitLog(metadata.cells)
             if campaign.bisect:
                 bisections = NightBisections(
@@ -127,22 +133,70 @@ def run_campaign(
                 campaign, folder, metadata, pool, progress, with_experiments=with_experiments, bisections=bisections
             )
             report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
-            runs_ended = time.monotonic()
-            report = _add_commits(report, commit_log)
-            if report.ended:
-                shrink_new_failures(report, progress)
-                report = _run_comparisons(report, progress)
-            if report.ended and not is_terminating():
-                _explain_failures(report, bisections, progress, runs_ended, with_experiments=with_experiments)
-            report = add_violations_of_experiments(report)
-            for warning in find_typos_by_runs(report.known, report.gather_observations()):
-                progress.print_message(warning)
+            report = _follow_up_runs(report, commit_log, bisections, progress, with_experiments=with_experiments)
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:
             delete_expired_runs(report, campaign.keep, progress)
+    return report
+
+
+@contextlib.contextmanager
+def _reporting_write_errors(out: Path) -> Iterator[None]:
+    try:
+        yield
     except OSError as error:
         message = f"cannot write the campaign's results below {out}: {error.strerror or error}"
         raise ResultsWriteError(message) from error
+
+
+def _take_over_results(
+    campaign: Campaign, file: Path, out: Path, locks: contextlib.ExitStack, progress: ProgressReporter, *, fresh: bool
+) -> list[str]:
+    """Takes the campaign's lock, and makes room. Returns sentences about what it has deleted."""
+    create_results_dir(out)
+    with _reporting_write_errors(out):
+        locks.enter_context(lock_campaign(campaign.name, out, fresh=fresh))
+        deletions = list(make_room(out, campaign, read_known_failures(file.parent / campaign.known)))
+    for sentence in deletions:
+        progress.print_message(sentence)
+    return deletions
+
+
+def _repair_earlier_nights(
+    campaign: Campaign,
+    folder: Path,
+    metadata: CampaignMetadata,
+    deletions: Sequence[str],
+    pool: WorkerPool,
+    progress: ProgressReporter,
+) -> CampaignMetadata:
+    repairs = [*metadata.repairs, *deletions]
+    for sentence in NightRepair(campaign, folder, metadata.known_failures_file, pool, progress).repair_all():
+        progress.print_message(sentence)
+        repairs.append(sentence)
+    metadata = replace(metadata, repairs=tuple(repairs))
+    write_campaign_metadata(folder, metadata)
+    return metadata
+
+
+def _follow_up_runs(
+    report: CampaignReport,
+    commit_log: CommitLog,
+    bisections: NightBisections | None,
+    progress: ProgressReporter,
+    *,
+    with_experiments: bool,
+) -> CampaignReport:
+    runs_ended = time.monotonic()
+    report = _add_commits(report, commit_log)
+    if report.ended:
+        shrink_new_failures(report, progress)
+        report = _run_comparisons(report, progress)
+    if report.ended and not is_terminating():
+        _explain_failures(report, bisections, progress, runs_ended, with_experiments=with_experiments)
+    report = add_violations_of_experiments(report)
+    for warning in find_typos_by_runs(report.known, report.gather_observations()):
+        progress.print_message(warning)
     return report
 
 

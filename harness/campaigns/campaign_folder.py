@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+from collections.abc import Iterator
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -28,6 +29,26 @@ from splitbrain.harness.util.files import format_path_as_valid_unicode, lock_fol
 from splitbrain.harness.util.program_name import VERSION
 from splitbrain.harness.util.progress import ProgressReporter
 
+LOCKS_FOLDER = ".locks"
+
+
+@contextlib.contextmanager
+def lock_campaign(name: str, out: Path, *, fresh: bool) -> Iterator[None]:
+    """Raises `UsageError` if another process has this campaign, unless `fresh` is set. Comes before any build."""
+    folder = out / LOCKS_FOLDER / name
+    folder.mkdir(parents=True, exist_ok=True)
+    with lock_folder(folder, wait=False) as has_lock:
+        if not has_lock and not fresh:
+            raise _make_refusal(name, out / name)
+        yield
+
+
+def _make_refusal(name: str, folder: Path) -> UsageError:
+    return UsageError(
+        f"the campaign {name} is already running in {folder}: wait until it has ended, or start a second one with"
+        " --fresh"
+    )
+
 
 def create_or_resume_campaign_folder(
     campaign: Campaign,
@@ -43,7 +64,11 @@ def create_or_resume_campaign_folder(
     link = out / campaign.name
     known_failures_file = format_path_as_valid_unicode((file.parent / campaign.known).absolute())
     budget_seconds = parse_duration_seconds(campaign.time, "time")
-    if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
+    with contextlib.ExitStack() as earlier_lock:
+        metadata = None if fresh else _lock_resumable_campaign(link.resolve(), digest, progress, earlier_lock)
+        if metadata:
+            locks.enter_context(earlier_lock.pop_all())
+    if metadata:
         for half_written in link.glob("*.new"):  # left by a kill or a full disk
             half_written.unlink()
         # The user may have changed two settings before resuming the campaign: the time budget and the path of the
@@ -74,6 +99,7 @@ def create_or_resume_campaign_folder(
         budget_seconds=budget_seconds,
         regressions_file=format_path_as_valid_unicode(regressions_file) if campaign.regressions else "",
         lacks_regressions_file=not regressions_file.exists(),
+        may_be_pruned=True,
     )
     write_campaign_metadata(folder, metadata)
     _point_link_to_folder(link, folder, progress)
@@ -112,16 +138,13 @@ def _lock_resumable_campaign(
         return None
     if metadata.ended:
         return None
+    if not has_lock:  # It was started with --fresh.
+        raise _make_refusal(metadata.campaign, folder)
     if metadata.digest != digest:
         progress.print_message(
             f"{folder.name} is unfinished, but the campaign, a build or Splitbrain itself has changed since:"
             " starting from the beginning"
         )
         return None
-    if not has_lock:
-        raise UsageError(
-            f"the campaign {metadata.campaign} is already running in {folder}: wait until it has ended, or start a"
-            " second one with --fresh"
-        )
     progress.print_message(f"continuing {folder}")
     return metadata

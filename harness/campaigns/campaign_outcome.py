@@ -103,6 +103,10 @@ class CampaignReport(msgspec.Struct, frozen=True):
     broken_builds: tuple[BrokenBuild, ...] = ()
 
     @property
+    def is_complete(self) -> bool:
+        return self.ended and not self.metadata.is_abandoned
+
+    @property
     def duration_seconds(self) -> float:
         """Includes the preparation, and all that follows the runs: shrinking, comparisons, experiments, bisections."""
         return self.results.elapsed_seconds if self.started_at is None else time.monotonic() - self.started_at
@@ -208,7 +212,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     def _outcome_of_runs(self) -> Outcome:
         outcomes = [self.decide_cell(index) for index, tally in enumerate(self.results.tallies) if tally.run_count]
         outcomes += (judge_failure(is_unexplained=rise.is_unexplained) for rise in self.rises)
-        if not self.ended or self.missing_clusters or self.has_skipped_matrix:
+        if not self.is_complete or self.missing_clusters or self.has_skipped_matrix:
             outcomes.append(Outcome.INCONCLUSIVE)
         if self.broken_builds:  # A mark of its exit does not make it tested.
             outcomes.append(Outcome.INFRASTRUCTURE)

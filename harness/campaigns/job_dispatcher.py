@@ -107,6 +107,12 @@ class JobDispatcher:
                 pass
         return self._build_campaign_report(ended=not self._is_stopping)
 
+    def read_finished_jobs(self) -> CampaignReport:
+        """Reports a night as ended with the runs that it has."""
+        with contextlib.closing(Journal(self._folder)) as self._journal:
+            self._restore_finished_jobs()
+        return replace(self._build_campaign_report(ended=True), started_at=None, missing_clusters=())
+
     def _poll_and_handle_errors(self) -> bool:
         """Runs one iteration of the main loop. Returns False once no job is running and none can be started."""
         try:

@@ -50,7 +50,7 @@ def collect_observations(results: CampaignResults) -> list[TargetObservations]:
 
 def _list_observations_of_cell(results: CampaignResults, cell_index: int) -> Iterator[Observation]:
     plan = replace(results.cells[cell_index].plan, out=str(results.folder.parent))
-    with contextlib.suppress(ClusterError):  # The runs that need a damaged search history report it.
+    with contextlib.suppress(ClusterError):  # The runs that need an unreadable search history report it.
         yield from load_tried_fault_counts(plan).observations
     for record in results.records_by_cell[cell_index]:
         if record.observation:

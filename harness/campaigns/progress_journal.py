@@ -44,6 +44,9 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     splitbrain_version: str = ""  # Earlier releases did not record it.
     regressions_file: str = ""  # absolute; empty if the campaign names none
     lacks_regressions_file: bool = False  # when it began
+    repairs: tuple[str, ...] = ()  # sentences about what it has pruned, set aside or closed before its first run
+    is_abandoned: bool = False  # A later night has closed it.
+    may_be_pruned: bool = False  # Releases up to 1.4 have promised to delete nothing without `[keep]`.
 
     def describe_splitbrain(self) -> str:
         """Returns a text such as "1.0.0, revision 9f0248c7817d". An installed Splitbrain has no revision.

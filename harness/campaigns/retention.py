@@ -1,37 +1,47 @@
-"""Deletes run folders that are too old or take too much disk space, according to a campaign's `[keep]` table.
+"""Frees the space that a campaign's runs take: as its `[keep]` table says, and whenever the disk is nearly full.
 
-A failing run is never deleted for its age alone. To free space, passing runs are deleted first, and older runs before
-newer ones. At least one run is kept for each distinct failure. A campaign's summary, tables and pages are never
-deleted.
+`[keep]` deletes whole runs, but never a failing one for its age alone. Without it, only the nodes' logs and data go.
+Passing runs go first, and older runs before newer ones. The example of each failure stays, and so do a campaign's
+summary, tables and pages.
 """
 
 from __future__ import annotations
 
+import contextlib
 import datetime as dt
 import shutil
+import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 
 from splitbrain.harness.campaigns.bisection.record import BISECTIONS_FOLDER
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, derive_night_lives, summarize_failure_groups
-from splitbrain.harness.campaigns.config import Retention
+from splitbrain.harness.campaigns.config import Campaign, Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
+from splitbrain.harness.campaigns.history.lives import derive_lives
+from splitbrain.harness.campaigns.history.nights import read_night
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.output.failure_pages import list_example_runs
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
 from splitbrain.harness.campaigns.recovery import try_read_stored_run
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
+from splitbrain.harness.run_dir import MIN_FREE_BYTES
+from splitbrain.harness.run_pruning import delete_node_files, prune_node_files
 from splitbrain.harness.util.files import lock_folder
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
 GIGABYTE = 10**9
+# A night should have this much space beyond what one run needs, or this share of a small disk.
+WANTED_FREE_BYTES = 2 * GIGABYTE
+WANTED_FREE_SHARE = 0.1
 RUN_PATTERNS = ("*/run.json", f"{COMPARISONS_FOLDER}/*/*/run.json", f"{BISECTIONS_FOLDER}/*/*/run.json")
 
 
@@ -40,6 +50,8 @@ class _DeletableRun(msgspec.Struct, frozen=True):
     started: dt.datetime
     size_bytes: int
     failure_signature: str | None  # A short label for the run's failures, or None if it had none.
+    is_finished: bool
+    may_be_pruned: bool
 
     @property
     def value(self) -> tuple[bool, bool]:
@@ -48,13 +60,56 @@ class _DeletableRun(msgspec.Struct, frozen=True):
 
 
 def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
-    """Deletes the run folders that exceed the campaign's limits on age and disk space.
-
-    Runs from earlier campaigns with the same name are included.
-    """
+    """Applies `[keep]` after a night, to its runs and to those of earlier campaigns with the same name."""
+    prune_unfinished_runs(report.folder, report.metadata)
     if not retention.days and not retention.gigabytes:
         return
-    runs = sorted(_list_deletable_runs(report), key=lambda run: run.started)
+    results = report.folder.parent
+    examples = {bucket.example.run for bucket in report.results.buckets.values()}
+    lives = derive_night_lives(report, summarize_failure_groups(report)).values()
+    examples.update(str(results / run) for run in list_example_runs(lives))
+    runs = _list_deletable_runs(results, report.metadata.campaign, report.known, examples)
+    for sentence in _apply_retention(runs, retention):
+        progress.print_message(sentence)
+
+
+def prune_unfinished_runs(night: Path, metadata: CampaignMetadata) -> None:
+    """A run that was killed has not limited its nodes' files itself."""
+    for folder in _list_run_folders(night) if metadata.may_be_pruned else ():
+        if not (stored := try_read_stored_run(folder / "run.json")) or not stored.outcome:
+            with contextlib.suppress(OSError):
+                prune_node_files(folder, time.time)
+
+
+def make_room(results: Path, campaign: Campaign, known: Sequence[KnownFailure]) -> Iterator[str]:
+    """Frees space before a night if there is little, and says what it has deleted."""
+    if not _lacks_space(results):
+        return
+    nights = [night for night in map(read_night, list_campaign_folders(results, campaign.name)) if night]
+    lives = derive_lives(results, [night for night in nights if night.ended], known).values()
+    examples = {str(results / run) for run in list_example_runs(lives)}
+    runs = _list_deletable_runs(results, campaign.name, known, examples)
+    yield from _apply_retention(runs, campaign.keep)
+    last_failures = {run.failure_signature: run for run in runs if run.failure_signature is not None}.values()
+    removed_bytes = []
+    for run in sorted(runs, key=lambda run: (run.failure_signature is not None, not run.is_finished)):
+        if run.may_be_pruned and run not in last_failures and _lacks_space(results):
+            removed_bytes.append(delete_node_files(run.folder))
+    if count := sum(map(bool, removed_bytes)):
+        yield (
+            f"The disk was nearly full, so the nodes' logs and data of {format_count(count, 'run')} were deleted"
+            f" ({sum(removed_bytes) / GIGABYTE:.2g} GB)."
+        )
+
+
+def _lacks_space(results: Path) -> bool:
+    usage = shutil.disk_usage(results)
+    return usage.free < MIN_FREE_BYTES + min(WANTED_FREE_BYTES, WANTED_FREE_SHARE * usage.total)
+
+
+def _apply_retention(runs_oldest_first: list[_DeletableRun], retention: Retention) -> Iterator[str]:
+    """An unfinished run stays, because it may be the only trace of a failure."""
+    runs = [run for run in runs_oldest_first if run.is_finished]
     expired = []
     if retention.days:
         cutoff = dt.datetime.now(dt.UTC) - dt.timedelta(days=retention.days)
@@ -66,9 +121,9 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
         shutil.rmtree(run.folder, ignore_errors=True)
     if expired:
         gigabytes = sum(run.size_bytes for run in expired) / GIGABYTE
-        progress.print_message(
-            f"removed the folders of {format_count(len(expired), 'run')} ({gigabytes:.2g} GB),"
-            " as the campaign's [keep] table requests"
+        yield (
+            f"Removed the folders of {format_count(len(expired), 'run')} ({gigabytes:.2g} GB),"
+            " as the campaign's [keep] table requests."
         )
 
 
@@ -91,43 +146,36 @@ def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_byt
     return selected
 
 
-def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
-    """Lists the run folders that may be deleted to save space, from all campaigns with this campaign's name.
+def _list_run_folders(night: Path) -> list[Path]:
+    return [path.parent for pattern in RUN_PATTERNS for path in night.glob(pattern)]
 
-    The list leaves out the runs of campaigns that are still in progress. It also leaves out the runs that this
-    night or the page of any failure shows as an example.
-    """
-    example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
-    lives = derive_night_lives(report, summarize_failure_groups(report)).values()
-    example_folders.update(str(report.folder.parent / run) for run in list_example_runs(lives))
+
+def _list_deletable_runs(
+    results: Path, campaign: str, known: Sequence[KnownFailure], examples: Collection[str]
+) -> list[_DeletableRun]:
+    """Returns the oldest first. Leaves out the examples, and the runs of nights that are in progress."""
     runs = []
-    for folder in list_campaign_folders(report.folder.parent, report.metadata.campaign):
-        if not (folder / METADATA_FILE).exists():
+    for night in list_campaign_folders(results, campaign):
+        if not (night / METADATA_FILE).exists():
             continue
-        with lock_folder(folder, wait=False) as has_lock:
-            if not has_lock:
-                continue
-            for path in (path for pattern in RUN_PATTERNS for path in folder.glob(pattern)):
-                if str(path.parent) not in example_folders and (run := _inspect_run_folder(path.parent, report.known)):
-                    runs.append(run)
-    return runs
+        metadata = read_campaign_metadata(night)
+        may_be_pruned = bool(metadata and metadata.may_be_pruned)
+        with lock_folder(night, wait=False) as has_lock:
+            for folder in _list_run_folders(night) if has_lock else ():
+                if str(folder) not in examples:
+                    runs.append(_inspect_run_folder(folder, known, may_be_pruned=may_be_pruned))
+    return sorted(filter(None, runs), key=lambda run: run.started)
 
 
-def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure]) -> _DeletableRun | None:
-    """Returns the start time, size and failure of a run, which decide whether its folder is deleted.
-
-    Returns None if the run is unreadable or unfinished. Such a folder is never deleted, because it may be the only
-    trace of a failure.
-    """
-    stored = try_read_stored_run(folder / "run.json")
-    if stored is None or not stored.outcome:
-        return None
+def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure], *, may_be_pruned: bool) -> _DeletableRun | None:
     try:
         started = dt.datetime.strptime(folder.name.split("-", 1)[0], FOLDER_TIME_FORMAT).replace(tzinfo=dt.UTC)
         size_bytes = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
     except (OSError, ValueError):
         return None
-    signature = None
+    stored, signature = try_read_stored_run(folder / "run.json"), None
+    if stored is None or not stored.outcome:
+        return _DeletableRun(folder, started, size_bytes, signature, is_finished=False, may_be_pruned=may_be_pruned)
     failures = select_failures(stored.findings)
     if failures or stored.outcome == Outcome.VIOLATION:
         target = Target.of(stored.plan)
@@ -138,4 +186,4 @@ def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure]) -> _Deletab
         names = [name_failure(name, is_unexplained=finding.is_unexplained) for name, finding in failures.items()]
         differences = filter(None, (sighting.describe_difference(known) for sighting in sightings))
         signature = "; ".join([stored.plan.system, *names, *differences])
-    return _DeletableRun(folder, started, size_bytes, signature)
+    return _DeletableRun(folder, started, size_bytes, signature, is_finished=True, may_be_pruned=may_be_pruned)

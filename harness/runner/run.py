@@ -105,7 +105,7 @@ def run_plan(
     allowed = make_plan(spec, fit)
     search_history, steering = None, Steering()
     if use_search_memory and should_track_faults_across_runs(allowed):
-        search_history = history_file.load_tried_fault_counts(allowed)
+        search_history = _load_search_history(allowed, progress)
     if search_history and allowed.varies_settings:
         steering = choose_steering(allowed, search_history, known, adapter.capabilities.varied, opens_night=opens_night)
     if steering.settings:  # What the store allows may depend on its settings.
@@ -135,6 +135,13 @@ def run_plan(
         stops_at_anomaly=stops_at_anomaly and plan.varies_settings,
         known=known,
     )
+
+
+def _load_search_history(plan: Plan, progress: ProgressReporter) -> SearchHistory:
+    name = history_file.tried_fault_counts_path(plan).name
+    for sentence in history_file.set_aside_damaged_histories(Path(plan.out), name):
+        progress.print_message(sentence)
+    return history_file.load_tried_fault_counts(plan)
 
 
 def run_scenario(

@@ -5,6 +5,7 @@ The history is a file in the results folder. With it, each run continues where t
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 from collections.abc import Callable, Sequence
@@ -16,7 +17,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
-from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
+from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, set_aside, write_atomically
 
 # The subfolder of the results folder that records which faults have been tried. The leading dot prevents a name clash
 # with the folders of runs and campaigns, which never start with a dot.
@@ -39,21 +40,36 @@ def tried_fault_counts_path(plan: Plan) -> Path:
 
 
 def load_tried_fault_counts(plan: Plan) -> SearchHistory:
-    """Loads the record of which faults earlier runs have tried, or returns an empty record if there is none.
+    """Loads the record of which faults earlier runs have tried. It is empty if there is none, or if it is damaged.
 
     Raises `ClusterError` if the file cannot be read.
     """
-    path = tried_fault_counts_path(plan)
+    return _read_history(tried_fault_counts_path(plan)) or SearchHistory()
+
+
+def _read_history(path: Path) -> SearchHistory | None:
+    """Returns None if the file is damaged."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=SearchHistory)
     except (FileNotFoundError, NotADirectoryError):
         return SearchHistory()
     except OSError as error:
         raise ClusterError(f"{path} cannot be read: {error.strerror}") from error
-    except JSON_DECODE_ERRORS as error:
-        raise ClusterError(
-            f"{path} is damaged, or from a later release ({error}); delete it to restart the search"
-        ) from error
+    except JSON_DECODE_ERRORS:
+        return None
+
+
+def set_aside_damaged_histories(results: Path, pattern: str = "*.json") -> list[str]:
+    """Returns a sentence about each one."""
+    folder, sentences = results / MEMORY_FOLDER, []
+    for path in sorted(folder.glob(pattern)):
+        with contextlib.suppress(ClusterError, OSError), lock_folder(folder, wait=True):  # Its runs report that.
+            if _read_history(path) is None:
+                sentences.append(
+                    f"{MEMORY_FOLDER}/{path.name} was damaged, or from a later release, and is kept as"
+                    f" {set_aside(path).name}: that search starts again."
+                )
+    return sentences
 
 
 def save_tried_fault_counts(plan: Plan, search_history: SearchHistory) -> None:
@@ -73,10 +89,12 @@ def add_observations(plan: Plan, observations: Sequence[Observation]) -> None:
 
 
 def _update(plan: Plan, change: Callable[[SearchHistory], None]) -> SearchHistory:
-    folder = tried_fault_counts_path(plan).parent
-    folder.mkdir(parents=True, exist_ok=True)
-    with lock_folder(folder, wait=True):
-        search_history = load_tried_fault_counts(plan)
+    path = tried_fault_counts_path(plan)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with lock_folder(path.parent, wait=True):
+        if (search_history := _read_history(path)) is None:
+            set_aside(path)
+            search_history = SearchHistory()
         change(search_history)
         save_tried_fault_counts(plan, search_history)
     return search_history

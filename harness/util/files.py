@@ -31,6 +31,11 @@ def write_atomically(path: Path, text: str) -> Path:
     return temporary_path.replace(path)
 
 
+def set_aside(path: Path) -> Path:
+    """Renames a damaged file, so that no reader finds it and nothing replaces it. Returns its new path."""
+    return path.rename(path.with_name(f"{path.name}.{uuid4().hex[:8]}.damaged"))
+
+
 def is_traversable_by_all_users(folder: Path) -> bool:
     """Returns whether all users have execute permission on a folder and on each of its parents."""
     return all(path.stat().st_mode & stat.S_IXOTH for path in (folder, *folder.parents))

@@ -102,7 +102,7 @@ def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
 def _generate_test_case_for_missing_runs(report: CampaignReport) -> Iterator[ET.Element]:
     case = ET.Element("testcase", classname=report.metadata.campaign, name="all planned runs", time="0")
     errors = [f"no worker can run the cluster {name}" for name in report.missing_clusters]
-    if not report.ended:
+    if not report.is_complete:
         errors.append("the campaign has not ended")
     missing = [*report.missing_repetitions, *report.early_stops]
     if errors:

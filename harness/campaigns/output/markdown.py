@@ -83,9 +83,12 @@ def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
     lines = [f"Not run: {stop}." for stop in report.early_stops]
     if not report.ended:
         lines.append("The campaign has not ended. If it was stopped, the same command continues it.")
+    elif report.metadata.is_abandoned:
+        lines.append("The night was interrupted, and a later one has closed it.")
     elif report.untried_seeds:
         seeds = f"{format_count(report.untried_seeds, 'seed')} of the file"
         lines.append(f"In all, {seeds} did not run." if report.early_stops else f"Not run: {seeds}.")
+    lines += report.metadata.repairs
     if report.missing_clusters:
         lines.append(f"No worker could run these clusters: {join_with_and(report.missing_clusters)}.")
     if tolerated := sum(report.tolerated_runs.values()):

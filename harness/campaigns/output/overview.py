@@ -82,7 +82,7 @@ def build_night_overview(report: CampaignReport, lives: Iterable[Life]) -> Night
 
 
 def label_night(report: CampaignReport) -> str:
-    if not report.ended and report.outcome != Outcome.VIOLATION:
+    if not report.is_complete and report.outcome != Outcome.VIOLATION:
         return "Not finished"
     if report.broken_builds and report.outcome == Outcome.INFRASTRUCTURE:
         return "Not tested"
@@ -155,7 +155,7 @@ def _format_title(report: CampaignReport, failure: FailureState, example: Overvi
 
 def _describe_night_without_change(report: CampaignReport, failures: Sequence[FailureState]) -> str:
     runs = format_count(report.results.run_count, "run")
-    if not report.ended:
+    if not report.is_complete:
         return f"Not finished: nothing new after {runs}"
     if report.outcome == Outcome.PASS:
         has_failed = any(each.state is State.KNOWN for each in failures)

@@ -48,6 +48,13 @@ def write_campaign_outputs(report: CampaignReport) -> None:
     write_run_index_page(folder.parent)
 
 
+def write_campaign_summary(report: CampaignReport) -> None:
+    """Writes only findings.json."""
+    groups = summarize_failure_groups(report)
+    night = build_night_overview(report, derive_night_lives(report, groups).values())
+    _write_summary_json(report, _summarize_night(report, groups, night))
+
+
 def withdraw_campaign_outputs(report: CampaignReport) -> None:
     """Makes the files say that the campaign has not ended. They are removed first, which works on a full disk too."""
     folder, nights_page = report.folder, report.folder.parent / NIGHTS_PAGE

@@ -5,7 +5,6 @@ from concurrent.futures import ProcessPoolExecutor
 import msgspec
 import pytest
 
-from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
@@ -55,13 +54,12 @@ def test_fault_without_effect_does_not_count_as_covered(plan):
     assert not {"clock", "memory"} & {kind.fault_type for kind in coverage.kinds}
 
 
-def test_damaged_memory_file_is_reported_and_left_unchanged(plan):
+def test_damaged_history_is_set_aside_and_the_search_starts_again(plan):
     history_file.add_run_to_tried_fault_counts(plan, RUN_RECORD)
     path = history_file.tried_fault_counts_path(plan)
     path.write_text("{")
-    with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
-        history_file.add_run_to_tried_fault_counts(plan, RUN_RECORD)
-    assert path.read_text() == "{"
+    assert history_file.add_run_to_tried_fault_counts(plan, RUN_RECORD).totals.runs == 1
+    assert [kept.read_text() for kept in path.parent.glob("*.damaged")] == ["{"]
 
 
 def test_changed_store_continues_search_without_inheriting_time_or_failures(plan):
