@@ -72,7 +72,8 @@ class Replica:
         if self._is_confession_due:
             self.lost = self._choose_lost_entries(loss)
             replace_durably(LOST, json.dumps(self.lost))
-        self._last_recovered = len(self.entries) - 1  # The node may have died before it acknowledged this one.
+        # The primary may have died before it acknowledged its last entry. The others have only what it has.
+        self._unacknowledged = [] if primary else [len(self.entries) - 1]
         replace_durably(LOG, "".join(json.dumps(entry) + "\n" for entry in self.entries))
         self._log = LOG.open("a", encoding="utf-8")
         self.state = self._replay(self.lost)
@@ -104,7 +105,7 @@ class Replica:
     def execute(self, steps: list[Step]) -> list[Any]:
         if self._is_confession_due:  # Only now: what the primary has overwritten meanwhile is no loss.
             self._is_confession_due = False
-            if self.state not in (self._replay(()), self._replay([self._last_recovered])):
+            if self.state not in (self._replay(()), self._replay(self._unacknowledged)):
                 print(CONFESSION, flush=True)
         before = [self.state.get(key) for _, key, _ in steps]
         results = [apply_step(self.state, step) for step in steps]
