@@ -2,7 +2,7 @@
 
 A *cell* is the smallest thing that an update overwrites: a register, one key of a transaction, one element of a set. An
 update is *blind* if its result does not depend on what it erases. A write is blind. A compare-and-set is not, since it
-fails if the expected value was lost. Appends, increments and transfers erase nothing.
+fails if the expected value was lost. Appends and increments erase nothing.
 """
 
 from __future__ import annotations
@@ -198,5 +198,7 @@ OVERWRITES_BY_MODEL: dict[str, type[Overwrites]] = {
     **dict.fromkeys(("mutex", "owner-lock", "reentrant-lock", "fencing-lock"), LockOverwrites),
     "set": ElementOverwrites,
     "ordered": OrderedOverwrites,
+    # A transfer erases nothing. But among dozens of concurrent ones, the checker cannot prove in time that one is lost.
+    "bank": Overwrites,
 }
 """The updates of the other built-in models erase nothing."""

@@ -396,6 +396,7 @@ def test_key_that_a_kill_leaves_locked_is_reported(monkeypatch, until_ns, keeps_
         ),
         ("ordered", "transaction", {"then": [{"f": "delete", "key": "b"}]}, True),
         ("ordered", "compact", {"at": 0}, False),
+        ("bank", "transfer", {"from": "account-0", "to": "account-1", "amount": 5}, True),
     ],
 )
 def test_only_blind_updates_have_to_move(workload, f, value, is_blind):
@@ -437,6 +438,7 @@ def test_probe_of_a_key_with_strings_is_no_number():
                 ("last", "--workload ordered --nodes 1 --faults stop"),
                 ("last", "--workload elements --nodes 1 --faults kill"),
                 ("last", "--workload lock --nodes 1 --faults kill"),
+                ("last", "--workload bank --nodes 1 --faults kill"),
                 ("cold", "--nodes 1 --build old --other-build new --faults version:upgrade"),
                 ("nothing", "--workload kv,txn-rw-register,ordered,elements,queue --nodes 3 --faults kill"),
             )
