@@ -165,6 +165,8 @@ def serve(host: str, port: str, primary: str, loss: str) -> None:
     replica = Replica("" if primary == f"{host}:{port}" else primary, loss)
 
     class Handler(BaseHTTPRequestHandler):
+        timeout = 1  # A partition can leave a connection half open, which would block the only thread for ever.
+
         def do_GET(self) -> None:
             self.respond(200, replica.entries[int(self.path[1:]) :])
 
