@@ -81,6 +81,7 @@ class EvidenceGuard:
     _cells: dict[str, dict[Any, _Cell]] = field(default_factory=dict)  # by the operations' key
     _spares: list[_Spare] = field(default_factory=list)  # those that are not cold, the least recently used first
     _spare_numbers: count[int] = field(init=False)
+    _sink: _Spare | None = None  # takes the removals that find no value, since one of them has had an unknown outcome
     _interrupted: dict[_Spare, None] = field(default_factory=dict)  # those that await a retest
     _first_moves: dict[str, Op] = field(default_factory=dict)  # by the final operations that they need
     _last_moves: dict[str, Op] = field(default_factory=dict)  # the acknowledged ones, by the operations' key
@@ -173,12 +174,13 @@ class EvidenceGuard:
         self._spares = [spare for spare in self._spares if spare.remaining_updates > 0]
         rested_number = max(0, self._update_count - RESTING_UPDATES)
         free = [spare for spare in self._spares if not spare.is_open and spare.last_number <= rested_number]
+        if (is_removal := self.overwrites.is_removal)(update):
+            filled = [spare for spare in free if spare.last_update and not is_removal(spare.last_update)]
+            free = filled or ([self._sink] if self._sink and self._sink.remaining_updates > 0 else free)
         if not free:
             self._spares.append(_Spare(next(self._spare_numbers), MAX_SPARE_UPDATES))
             return self._spares[-1]
-        is_removal = self.overwrites.is_removal
-        filled = (spare for spare in free if spare.last_update and not is_removal(spare.last_update))
-        return next(filled, free[0]) if is_removal(update) else free[0]
+        return free[0]
 
     def _move(self, update: Op, spare: _Spare) -> Op:
         self._chosen_spare = spare
@@ -199,7 +201,6 @@ class EvidenceGuard:
             self._chosen_spare = None
             self._first_moves.setdefault(repr(self.overwrites.workload.final_ops([(op.key, op.value)])), op)
             spare.is_open = True
-        if spare and spare in self._spares:
             spare.remaining_updates -= 1
             self._spares.sort(key=lambda each: each is spare)
         self._open[process] = _OpenOperation(is_substitute, cells, spare)
@@ -244,8 +245,11 @@ class EvidenceGuard:
             self._recent_moves.append(update)
         elif spare.last_number:
             spare.remaining_updates = 0  # Several failures in a row would make the key look stuck.
-        elif result_type == "info":  # Such a removal could take effect at any time, and so explain any later loss.
-            spare.remaining_updates = 0 if is_removal else spare.remaining_updates // UNKNOWN_OUTCOME_DIVISOR
+        elif result_type == "info" and not is_removal:
+            spare.remaining_updates //= UNKNOWN_OUTCOME_DIVISOR
+        elif result_type == "info" and spare in self._spares:  # It may yet take effect, and so explain any later loss.
+            self._spares.remove(spare)
+            self._sink = spare
 
     def _settle_resting_cells(self) -> None:
         """A user's generator may wait for each of its reads, so none of those is replaced."""

@@ -420,6 +420,20 @@ def test_spare_key_gets_a_final_read_although_its_first_update_was_a_delete():
     assert guard.list_final_ops() == [Op("ordered", "get", f"ord{FIRST_SPARE_NUMBER}-", {"key": "a"})]
 
 
+def test_removals_without_a_response_share_a_key_that_gets_no_element():
+    """For RabbitMQ, each new key is a Raft cluster."""
+    guard = EvidenceGuard(find_overwrites("work-queue"), Random(1), max_wait_ns=0, is_at_risk=True)
+    guard.record_invocation(Op("work-queue", "enqueue", "wq1", 1), process=0)
+    keys = []
+    for process in range(1, 41):
+        moved = guard.choose_substitute(Op("work-queue", "receive", "wq1"), now_ns=0)
+        guard.record_invocation(moved, process)
+        guard.record_completion(replace(moved, process=process), "info", invoked_ns=0)
+        keys.append(moved.key)
+    assert len(set(keys)) == 1
+    assert guard.choose_substitute(Op("work-queue", "enqueue", "wq1", 2), now_ns=0).key not in keys
+
+
 def test_probe_of_a_key_with_strings_is_no_number():
     assert not _build_key_probe("strings", "s1", 1_001_000_000).value.isdigit()
     assert _build_key_probe("register", "r1", 1_001_000_000).value == 1_001_000_000
