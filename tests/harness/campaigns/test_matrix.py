@@ -77,7 +77,7 @@ def test_fresh_seeds_differ_between_campaigns_and_are_stored_in_their_metadata(t
 
 
 def test_long_ranges_of_seeds_are_compared_without_listing_them():
-    first = Matrix(seeds="1..10000000000", block=1_000_000, clusters=("sim",))
+    first = Matrix(seeds="1..10000000000", block=1_000_000, clusters=("sim",), faults=("chaos",))
     adjacent, overlapping = (replace(first, seeds=f"{seed}..{seed + 1}") for seed in (10**10 + 1, 10**10))
     assert len(expand_to_cells(Campaign("long", (first, adjacent)))) == 2
     with pytest.raises(UsageError, match=r"same run twice.*seed 10000000000"):
