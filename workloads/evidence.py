@@ -30,6 +30,7 @@ from splitbrain.workloads.generator import ASKED_BY_ANYBODY, Op
 from splitbrain.workloads.overwrites import FIRST_SPARE_NUMBER, Overwrites, build_final_ops
 
 RESTING_UPDATES = 4  # for which a spare key rests
+COVERING_UPDATES = 2  # that should follow the last unguarded update before a fault
 SETTLING_UPDATES = 32  # after which a cell without further updates has come to rest
 # A spare key becomes cold after this many updates, so that its history stays easy to check.
 MAX_SPARE_UPDATES = 64
@@ -65,6 +66,8 @@ class _OpenOperation(NamedTuple):
     is_substitute: bool
     cells: dict[Any, _Cell]  # that it writes
     spare: _Spare | None
+    is_unguarded: bool  # an update that began while nothing was at risk
+    unguarded_count: int  # at its invocation
 
 
 @dataclass
@@ -92,6 +95,8 @@ class EvidenceGuard:
     _substitute: Op | None = None  # the latest one, which is invoked or dropped before the next
     _chosen_spare: _Spare | None = None  # of that substitute, until it is invoked
     _update_count: int = 0  # of acknowledged ones
+    _unguarded_count: int = 0  # of those that have ended
+    _missing_updates: int = 0  # of `COVERING_UPDATES`
     _disturbed_ns: int = 0
     _next_cold_ns: int = 0
     _next_cold_number: int = 0
@@ -102,6 +107,11 @@ class EvidenceGuard:
     @property
     def has_retests(self) -> bool:
         return bool(self._interrupted)
+
+    @property
+    def is_ready_for_fault(self) -> bool:
+        """Whether the last updates are guarded ones, and no earlier one can still overwrite them."""
+        return not self._missing_updates and not any(each.is_unguarded for each in self._open.values())
 
     def record_disturbance(self, now_ns: int) -> None:
         self._disturbed_ns = now_ns
@@ -203,10 +213,16 @@ class EvidenceGuard:
             spare.is_open = True
             spare.remaining_updates -= 1
             self._spares.sort(key=lambda each: each is spare)
-        self._open[process] = _OpenOperation(is_substitute, cells, spare)
+        is_unguarded = bool(cells) and not self.is_at_risk
+        self._open[process] = _OpenOperation(is_substitute, cells, spare, is_unguarded, self._unguarded_count)
 
     def record_completion(self, invoked: Op, result_type: str, invoked_ns: int) -> None:
-        _, cells, spare = self._open.pop(invoked.process)
+        _, cells, spare, is_unguarded, unguarded_count = self._open.pop(invoked.process)
+        if is_unguarded:
+            self._unguarded_count += 1
+            self._missing_updates = COVERING_UPDATES
+        elif cells and result_type == "ok" and unguarded_count == self._unguarded_count:
+            self._missing_updates = max(0, self._missing_updates - 1)
         if not self.overwrites.workload.is_read(invoked.f, invoked.value):
             self._record_update(cells, result_type, invoked_ns)
             if spare:

@@ -7,7 +7,7 @@ for its trigger. Mild faults risk nothing, and holds get the races that they are
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from random import Random
 
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress, NodeEvent, Trigger
@@ -19,7 +19,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.scheduling.triggers import FaultScheduler, is_final_restart
 from splitbrain.harness.faults.severity import MILD_EFFECTS, can_strike_at_any_time, is_mild
 from splitbrain.harness.record.run_log import RunLog
-from splitbrain.harness.util.units import MILLISECOND, SECOND
+from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.workloads.evidence import EvidenceGuard
 from splitbrain.workloads.mix import WorkloadMix
 
@@ -27,6 +27,7 @@ FIRST_GUARDED_VERSION = 5  # of the generators
 # The risk begins so early that the updates in flight are over when the fault starts, and that some have followed them.
 MIN_LEAD_NS = 300 * MILLISECOND
 LEAD_OPERATIONS = 20
+MAX_LEAD_NS = SECOND  # If the store or the machine was too slow for that, the fault waits; times `time_scale`.
 MAX_READ_WAIT_NS = 2 * SECOND  # times `time_scale`
 MAX_RETEST_NS = 3 * SECOND  # after the last fault, times `time_scale`
 ASSESSMENT_INTERVAL_NS = 20 * MILLISECOND
@@ -43,6 +44,7 @@ class EvidenceKeeper:
         self._awaited_faults = {fault.id for fault in triggered if _is_destructive(fault)}
         self._steady_faults: set[str] = set()  # They have taken effect, and do nothing more until their end.
         self._next_assessment_ns = self._retest_deadline_ns = 0
+        self._risk_since_ns = NEVER_NS
         for name in plan.workloads:
             if overwrites := find_overwrites(name):
                 rng = Random(f"{plan.seed}/evidence/{name}")  # noqa: S311 - not used for security
@@ -58,6 +60,14 @@ class EvidenceKeeper:
         is_fault_near = any(map(_is_destructive, (*_list_coming_faults(scheduler, soon_ns), *striking, *ending)))
         is_at_risk = is_fault_near or bool(self._awaited_faults) or self._inspector.is_reading(now_ns)
         self._inform_guards(is_at_risk=is_at_risk and not self._mix.has_hot_key, is_calm=not unrecovered)
+        self._risk_since_ns = min(self._risk_since_ns, now_ns) if is_at_risk else NEVER_NS
+
+    def must_hold(self, due: Sequence[Fault], now_ns: int) -> bool:
+        """Returns whether these faults should wait for the guards."""
+        is_overdue = now_ns - self._risk_since_ns >= MAX_LEAD_NS * self._log.plan.time_scale
+        if is_overdue or not any(map(_is_destructive, due)):
+            return False
+        return not all(guard.is_ready_for_fault for guard in self._mix.guards.values())
 
     def end_faults(self, now_ns: int) -> None:
         self._inform_guards(is_at_risk=False, is_calm=True)

@@ -85,6 +85,10 @@ def _pace_faults(loop: LoopState, load: Load, now_ns: int) -> None:
             _finish_episode(loop, due, now_ns)
         elif any(is_inserted(loop.log.fault_by_id(fault_id)) for fault_id in loop.unrecovered_faults):
             _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
+    is_first_of_episode = not loop.unrecovered_faults  # Within an episode, the timing matters more.
+    if is_first_of_episode and loop.evidence and loop.evidence.must_hold(scheduler.timed_faults_due_by(now_ns), now_ns):
+        scheduler.postpone_end(now_ns + EPISODE_RETRY_NS - scheduler.next_due_ns)  # This wait must not cost a fault.
+        _postpone_faults(loop, now_ns, EPISODE_RETRY_NS)
 
 
 def _finish_episode(loop: LoopState, due: Sequence[Fault], now_ns: int) -> None:

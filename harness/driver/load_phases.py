@@ -163,7 +163,8 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.are_faults_over():
             break
-        if unmet and not loop.unrecovered_faults and has_live_leader(log):
+        is_calm = not loop.unrecovered_faults and not loop.fault_scheduler.timed_faults_due_by(NEVER_NS)
+        if unmet and is_calm and has_live_leader(log):
             inject_extra_fault_for_coverage(loop, next(iter(unmet.values())))
         run_load(loop, min(loop.elapsed_ns() + check_interval_ns, loop.latest_end_ns))
         log.times.faults_end_ns = loop.elapsed_ns()

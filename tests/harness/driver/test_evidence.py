@@ -118,6 +118,15 @@ class ForgetfulNode(FakeCluster):
         self.report(fault, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED)
 
 
+class HesitantNode(ForgetfulNode):
+    """Serves nothing for half a second, until shortly before the kill is due."""
+
+    def poll(self, until):
+        if KILL.at - 500 * MILLISECOND <= self.now() < KILL.at - 50 * MILLISECOND:
+            self.ready_ns = KILL.at - 50 * MILLISECOND
+        return super().poll(until)
+
+
 class ResettingNode(ForgetfulNode):
     """The requests that are waiting at the kill get no response, so each of them may have taken effect."""
 
@@ -208,6 +217,17 @@ def is_spare(event):
 )
 def test_loss_is_reported(workload, lose, rate):
     assert all(is_reported(lose, workloads=(workload,), rate=rate, seed=seed) for seed in SEEDS)
+
+
+def test_kill_waits_for_the_updates_that_began_before_it_was_near():
+    for seed in SEEDS:
+        log, node = run(lose_last, node_type=HesitantNode, seed=seed)
+        assert node.has_struck
+        assert analyze_run(log).outcome == Outcome.VIOLATION
+
+
+def test_kill_of_a_prompt_node_does_not_wait():
+    assert not run(rate=100)[0].faults.were_delayed
 
 
 def test_delete_that_comes_back_is_reported():
