@@ -8,7 +8,8 @@ cut has *met* the store if one of its counts rises while it lasts. Probes and th
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from itertools import permutations
 
 import msgspec
@@ -65,6 +66,13 @@ class CutMeter:
             if opened and not self._was_met:
                 self._open_cuts.remove(opened)
                 self._was_met = _sum_counts(self._read_counts(), cut) > opened[1]
+
+    def end_held_cut(self, pairs: Collection[AddressPair]) -> None:
+        """Call this after the packets were released. They have arrived once a probe has followed them."""
+        if self._counter and not self._was_met:
+            with suppress(HostError):
+                self._network.probe_reachability(pairs)
+            self.end_cut(pairs)
 
     def summarize(self, *, is_relayed: bool) -> PeerTraffic | None:
         """Returns None if nothing was cut, or if the traffic could not be counted."""

@@ -101,10 +101,12 @@ class RealControls:
             # links instead, which has the same effect: the proxy buffers the data of a blocked link, and delivers it
             # once the link is unblocked.
             return self.block_links(edges)
-        self.ctx.partitions.meter.begin_cut(pairs)
-        return Injection(
-            "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
+        partitions = self.ctx.partitions
+        partitions.meter.begin_cut(pairs)
+        held = Injection(
+            "held messages", undo, lambda: self._verify_links_blocked(partitions.filter_unpartitioned(pairs))
         )
+        return held.after_undo(partial(partitions.meter.end_held_cut, pairs))
 
     def hold_connection(self, edge: Edge) -> Injection:
         undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})

@@ -231,8 +231,9 @@ def test_run_is_not_tested_enough_if_the_nodes_talk_past_its_cuts(run_store, net
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_clog_does_not_meet_traffic_that_comes_after_its_end(run_store):
-    log = run_store("namespaces", "greeting", "clog:n1", "kill:n2")
+@pytest.mark.parametrize("fault", ["clog:n1", "step:hold"])
+def test_held_links_do_not_meet_traffic_that_comes_after_their_release(run_store, fault):
+    log = run_store("namespaces", "greeting", fault, "kill:n2")
     assert log.faults.peer_traffic.used_links
     assert not log.faults.peer_traffic.was_met
 
