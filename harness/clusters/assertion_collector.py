@@ -40,7 +40,7 @@ class _NodeAssertions:
         self._lock = threading.Lock()  # for the next two
         self._current: LocalOutput | None = None
         self._finished: list[LocalOutput] = []
-        self._seen: set[tuple[int, PropertyState]] = set()  # with the hashes of the names, which may be long
+        self._seen: set[int] = set()  # hashes, since names may be long
         self._counts = Counter[PropertyState]()
         self._repeats = RepeatFilter()
 
@@ -69,7 +69,8 @@ class _NodeAssertions:
         new = []
         for found in parse_assertions(lines):
             state = found.state
-            if (key := (hash(found.name), state)) not in self._seen and self._counts[state] < MAX_PROPERTIES[state]:
+            key = hash((found.name, state, found.quoted_errors))
+            if key not in self._seen and self._counts[state] < MAX_PROPERTIES[state]:
                 self._seen.add(key)
                 self._counts[state] += 1
                 new.append(convert_assertion(found, self._node, at_ns))

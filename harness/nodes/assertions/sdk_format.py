@@ -25,6 +25,7 @@ import msgspec
 
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.nodes.assertions.records import Assertion, PropertyState
+from splitbrain.harness.nodes.error_lines import DISK_ERROR, NO_MEMORY_ERROR
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_for_signature, mask_secrets_in_data
 
@@ -68,6 +69,12 @@ class SdkAssertion(msgspec.Struct):
             return PropertyState.NEVER_TRUE
         return PropertyState.REACHED
 
+    @property
+    def quoted_errors(self) -> tuple[bool, ...]:
+        """A fault may excuse an `unreachable` that quotes its error, and that must not hide one with another cause."""
+        details = _format_details(self.details) if self.is_unreachable else ""
+        return tuple(bool(error.search(details)) for error in (DISK_ERROR, NO_MEMORY_ERROR))
+
 
 class _Record(msgspec.Struct):
     antithesis_assert: SdkAssertion
@@ -87,13 +94,18 @@ class _Gist(msgspec.Struct, frozen=True, gc=False):
 class _GistRecord(msgspec.Struct, frozen=True, gc=False):
     antithesis_assert: _Gist | None = None
 
+    @property
+    def has_telling_details(self) -> bool:
+        gist = self.antithesis_assert
+        return bool(gist and gist.hit and gist.assert_type == "reachability" and gist.must_hit is False)
+
 
 _DECODER = msgspec.json.Decoder(_Record)
 _GIST_DECODER = msgspec.json.Decoder(_GistRecord)
 
 
 class RepeatFilter:
-    """Recognizes chunks that only repeat earlier assertions. It has no loop in Python, so it keeps up with a flood."""
+    """Recognizes chunks that only repeat earlier assertions. It has no loop over lines, so it keeps up with a flood."""
 
     def __init__(self) -> None:
         self._seen: set[_GistRecord] = set()
@@ -106,7 +118,7 @@ class RepeatFilter:
         except JSON_DECODE_ERRORS:
             return True
         if len(self._seen) < MAX_REMEMBERED:
-            self._seen |= new
+            self._seen.update(each for each in new if not each.has_telling_details)
         return bool(new)
 
 

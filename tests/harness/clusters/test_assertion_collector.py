@@ -65,6 +65,14 @@ def test_each_kind_of_assertion(node, assert_type, must_hit, if_true, if_false):
     assert node.finish_with_states() == [("a", "declared"), ("b", "declared"), ("c", if_true), ("d", if_false)]
 
 
+def test_unreachable_that_quotes_a_disk_error_hides_none_with_another_cause(node):
+    errors = ["write a: input/output error", "write b: input/output error", "bad checksum", "bad length"]
+    for error in errors:
+        node.append(line("write failed", "reachability", must_hit=False, details={"error": error}))
+        node.collector.prepare_start("n1")
+    assert [json.loads(each.details)["error"] for each in node.finish()] == [errors[0], errors[2]]
+
+
 def test_store_without_the_sdk_leaves_nothing(node):
     node.collector.prepare_start("n1")
     assert node.finish() == []
