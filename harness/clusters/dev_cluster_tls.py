@@ -15,7 +15,7 @@ NEW_KEY_OPTIONS = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", 
 def create_certificate_authority(folder: Path, name: str = "authority") -> Path:
     """Creates a certificate authority and returns its PEM certificate. Raises `UsageError` if openssl is missing."""
     certificate = folder / f"{name}.pem"
-    _run_openssl(
+    run_openssl(
         *("req", "-x509", *NEW_KEY_OPTIONS, "-days", VALIDITY_DAYS, "-subj", f"/CN={name}"),
         *("-addext", "keyUsage=critical,keyCertSign,cRLSign"),  # Clients demand it since Python 3.13.
         *("-keyout", str(folder / f"{name}.key"), "-out", str(certificate)),
@@ -31,8 +31,8 @@ def issue_node_certificate(folder: Path, node: str, authority: str = "authority"
     request, certificate, key = (folder / f"{node}.{suffix}" for suffix in ("csr", "pem", "key"))
     extensions = folder / f"{node}.ext"
     extensions.write_text(f"subjectAltName=DNS:{node},DNS:localhost,IP:127.0.0.1\n", encoding="ascii")
-    _run_openssl("req", *NEW_KEY_OPTIONS, "-subj", f"/CN={node}", "-keyout", str(key), "-out", str(request))
-    _run_openssl(
+    run_openssl("req", *NEW_KEY_OPTIONS, "-subj", f"/CN={node}", "-keyout", str(key), "-out", str(request))
+    run_openssl(
         *("x509", "-req", "-in", str(request), "-days", VALIDITY_DAYS),
         *("-extfile", str(extensions), "-out", str(certificate)),
         *("-CA", str(folder / f"{authority}.pem"), "-CAkey", str(folder / f"{authority}.key"), "-CAcreateserial"),
@@ -40,7 +40,7 @@ def issue_node_certificate(folder: Path, node: str, authority: str = "authority"
     return certificate, key
 
 
-def _run_openssl(*arguments: str) -> None:
+def run_openssl(*arguments: str) -> bytes:
     if shutil.which("openssl") is None:
         raise UsageError("certificates are made by the openssl command, which is not on PATH: install it")
-    subprocess.run(["openssl", *arguments], check=True, capture_output=True)
+    return subprocess.run(["openssl", *arguments], check=True, capture_output=True).stdout

@@ -14,6 +14,7 @@ import typer
 
 from splitbrain.checker.scheduling.machine_limits import count_available_cores
 from splitbrain.harness.campaigns.executors.dask import install_and_import
+from splitbrain.harness.campaigns.executors.worker_key import create_key_if_missing, secure_address
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.terminal_output import print_notice
 from splitbrain.harness.containers.docker_engine import connect_to_engine
@@ -26,7 +27,8 @@ One machine runs the scheduler, and each worker connects to it. A worker runs on
 `campaign FILE --workers tcp://HOST:8786`. The campaign sends its own source tree, so a worker may have another
 revision.
 
-Anyone who can reach the scheduler can run programs on all workers, so use it only in a private network.
+Workers run the code that they receive, so any address but loopback needs a key. Set SPLITBRAIN_WORKER_KEY to a file.
+The scheduler creates it; copy it to the other machines, and set the variable there too.
 
 Examples:
   splitbrain worker --scheduler --host 10.0.0.5
@@ -49,6 +51,9 @@ def serve_remote_campaign_jobs(
 ) -> None:
     if scheduler == bool(address):
         raise UsageError("give either the address of a scheduler, or --scheduler to start one")
+    if scheduler and (new_key := create_key_if_missing()):
+        print_notice(f"created the key {new_key}: copy it to the workers and to the machine that runs the campaign")
+    address, key = secure_address(address or f"{host}:{port}")
     distributed = install_and_import("distributed", print_notice)
     library_folder = str(Path(distributed.__file__).parents[1])
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([library_folder, os.environ.get("PYTHONPATH", "")])}
@@ -61,6 +66,8 @@ def serve_remote_campaign_jobs(
             resources += [f"{cluster}=1" for cluster in _detect_real_cluster_types()]
         arguments = ["distributed.cli.dask_worker", address, "--no-nanny"]
         arguments += ["--nthreads", str(threads), "--resources", ",".join(resources)]
+    if key:
+        arguments += ["--protocol", "tls", "--tls-ca-file", key, "--tls-cert", key, "--tls-key", key]
     # Even without a dashboard, Dask serves its logs and metrics over HTTP, by default on all interfaces.
     argv = [sys.executable, "-m", *arguments, "--no-dashboard", "--dashboard-address", "127.0.0.1:0"]
     os.execve(sys.executable, argv, environment)  # noqa: S606 - this process becomes the Dask worker or scheduler

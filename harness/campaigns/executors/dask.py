@@ -34,6 +34,7 @@ from splitbrain.harness.campaigns.executors.local_process_pool import (
     make_failed_job_result,
     make_timed_out_job_result,
 )
+from splitbrain.harness.campaigns.executors.worker_key import secure_address
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.cluster import ClusterError
@@ -71,9 +72,11 @@ class DaskPool(WorkerPool):
     def __init__(self, address: str, out: Path, log_message: LogMessage, timeout_seconds: float = 0.0) -> None:
         """Connects to the scheduler. Raises `ClusterError` if it cannot be reached."""
         self._timeout_seconds = timeout_seconds
+        address, key = secure_address(address)
         distributed = install_and_import("distributed", log_message)
+        security = distributed.Security(tls_ca_file=key, tls_client_cert=key, tls_client_key=key) if key else None
         try:
-            self._client = distributed.Client(address, timeout=10, set_as_default=False)
+            self._client = distributed.Client(address, timeout=10, set_as_default=False, security=security)
         except (OSError, ValueError) as error:
             raise ClusterError(f"cannot reach a scheduler at {address}: {error}") from error
         source_zip = zip_source_tree()

@@ -22,6 +22,7 @@ from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.dask import DaskPool, install_and_import, zip_source_tree
+from splitbrain.harness.campaigns.executors.worker_key import KEY_VARIABLE, create_key_if_missing
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobResult,
@@ -255,3 +256,30 @@ def test_simultaneous_runs_of_a_store_with_roles_share_the_search_history(tmp_pa
     assert [result.record.coverage.so_far.runs for result in results] == [42, 42]
     assert history_file.load_tried_fault_counts(fitted).totals.runs == 43
     assert not would_queue
+
+
+@pytest.mark.parametrize("arguments", [("--scheduler", "--host", "192.0.2.1"), ("tcp://scheduler.invalid:8786",)])
+def test_worker_beyond_loopback_needs_a_key(splitbrain, monkeypatch, arguments):
+    monkeypatch.delenv(KEY_VARIABLE, raising=False)
+    monkeypatch.setattr("os.execve", pytest.fail)
+    result = splitbrain("worker", *arguments)
+    assert result.returncode == 2
+    assert KEY_VARIABLE in result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_scheduler_accepts_only_its_own_key(tmp_path, monkeypatch, processes):
+    install_and_import("distributed", ignore_message)
+    (port,) = find_free_ports(1)
+    address = f"tcp://127.0.0.1:{port}"
+    monkeypatch.setenv(KEY_VARIABLE, str(tmp_path / "key"))
+    assert create_key_if_missing().stat().st_mode & 0o777 == 0o600
+    processes.append(start_worker_command("--scheduler", "--port", str(port)))
+    processes += [start_worker_command(address, "--clusters") for _ in range(2)]
+    connect_when_two_workers_are_ready(address, tmp_path).close()
+    for key in (tmp_path / "other", ""):
+        monkeypatch.setenv(KEY_VARIABLE, str(key))
+        create_key_if_missing()
+        with pytest.raises(ClusterError, match="cannot reach a scheduler"):
+            DaskPool(address, tmp_path, ignore_message)
