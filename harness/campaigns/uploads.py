@@ -10,6 +10,7 @@ from splitbrain.harness.adapters.preparation.dependencies import LogMessage
 from splitbrain.harness.campaigns.executors.dask import install_and_import
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.secrets.detection import find_secrets, hide_login
 
 FSSPEC = "fsspec==2026.9.0"
 OBJECT_STORE_LIBRARIES = {
@@ -62,7 +63,7 @@ def check_destination_writable(address: str, log_message: LogMessage) -> None:
         try:
             destination = UploadDestination(address, log_message)
             if destination.is_file():
-                raise UsageError(f"{address} is a file, and results need a folder")
+                raise UsageError(f"{hide_login(address)} is a file, and results need a folder")
             destination.upload_file(probe, probe.name)
         except UsageError:
             raise
@@ -70,12 +71,14 @@ def check_destination_writable(address: str, log_message: LogMessage) -> None:
             advice = "check the address and your right to write there"
             if _parse_url_scheme(address) in OBJECT_STORE_LIBRARIES:
                 advice = "check the address, the endpoint and the credentials; the bucket must already exist"
-            raise UsageError(f"cannot write to {address}: {_format_exception(error)}; {advice}") from error
+            reason = _format_exception(error, address)
+            raise UsageError(f"cannot write to {hide_login(address)}: {reason}; {advice}") from error
     try:
         destination.remove_file(probe.name)
     except Exception as error:  # noqa: BLE001 - a policy that only allows writing is enough for the results
         log_message(
-            f"the test file {probe.name} stays in {address}, because it cannot be removed: {_format_exception(error)}"
+            f"the test file {probe.name} stays in {hide_login(address)}, because it cannot be removed:"
+            f" {_format_exception(error, address)}"
         )
 
 
@@ -84,7 +87,7 @@ def upload_campaign(folder: Path, address: str, log_message: LogMessage, pages: 
 
     Raises `ResultsWriteError` if the copy fails.
     """
-    log_message(f"copying {folder.name} to {address}")
+    log_message(f"copying {folder.name} to {hide_login(address)}")
     try:
         destination = UploadDestination(address, log_message)
         for path in (*sorted(folder.rglob("*")), *pages):
@@ -92,9 +95,10 @@ def upload_campaign(folder: Path, address: str, log_message: LogMessage, pages: 
                 destination.upload_file(path, str(path.relative_to(folder.parent)))
     except Exception as error:
         raise ResultsWriteError(
-            f"cannot copy the results to {address}: {_format_exception(error)}; they are in {folder}"
+            f"cannot copy the results to {hide_login(address)}: {_format_exception(error, address)};"
+            f" they are in {folder}"
         ) from error
-    return f"{address.rstrip('/')}/{folder.name}"
+    return f"{hide_login(address).rstrip('/')}/{folder.name}"
 
 
 def _parse_url_scheme(address: str) -> str:
@@ -105,5 +109,8 @@ def _parse_url_scheme(address: str) -> str:
     return schemes.rpartition("::")[2]
 
 
-def _format_exception(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"
+def _format_exception(error: Exception, address: str) -> str:
+    text = f"{type(error).__name__}: {error}"
+    for start, end in find_secrets("", address):
+        text = text.replace(address[start:end], "***")
+    return text

@@ -13,7 +13,9 @@ from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.compose.protocol_services import find_setting
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.secrets.detection import find_secrets
 from splitbrain.harness.util.text import join_with_and
+from splitbrain.harness.util.text_files import read_user_text
 
 TEMPLATE = '''\
 """Tests a store with Splitbrain's {base} client. Splitbrain's docs/protocols.md explains this adapter."""
@@ -23,6 +25,11 @@ from splitbrain.protocols import {base}
 
 class {name}({base}):
 {body}'''
+SETTING_PROPERTY = """
+    @property
+    def {name}(self):
+        return self.settings["{name}"]
+"""
 COMMAND = """
     def command(self, node, nodes):
         # The node must listen at node.address (node.host and node.port), and keep its files in node.data.
@@ -39,7 +46,8 @@ def write_protocol_adapter(protocol: str, compose_files: Sequence[Path], adapter
     run_command = [PROGRAM, "run", "--system", str(adapter_path), "--faults", "chaos", "--budget", "5m"]
     if compose_files:
         imports, task = "from splitbrain.systems import Compose, Role\n", "Check its roles"
-        body = _describe_services(entry, compose_files, adapter_path)
+        body, secrets = _describe_services(entry, compose_files, adapter_path)
+        run_command += [word for name in secrets for word in ("--set", f"{name}=...")]
     else:
         imports, task = "", "Fill in command()"
         body = f"    port = {entry.ports[0]}\n{_suggest_attributes(list(entry.credentials))}{COMMAND}"
@@ -52,22 +60,33 @@ def write_protocol_adapter(protocol: str, compose_files: Sequence[Path], adapter
     print_plain(f"  {shlex.join(run_command)}")
 
 
-def _describe_services(entry: ProtocolEntry, compose_files: Sequence[Path], adapter_path: Path) -> str:
+def _describe_services(
+    entry: ProtocolEntry, compose_files: Sequence[Path], adapter_path: Path
+) -> tuple[str, list[str]]:
+    """Returns the adapter's body and its secret settings. A secret is copied only if the Compose file spells it out."""
     skeleton = describe_compose_project(compose_files, adapter_path, entry.ports)
     for message in skeleton.messages:
         print_plain(message)
     images = " ".join(service.image for service in skeleton.servers)
     defaults = next((values for word, values in entry.default_credentials.items() if word in images), {})
-    lines, missing = [], []
+    compose_text = "".join(read_user_text(file, errors="replace") for file in compose_files)
+    lines, missing, secrets = [], [], []
     for attribute, patterns in entry.credentials.items():
         default = ("the image's documentation", defaults[attribute]) if attribute in defaults else None
-        if found := find_setting(skeleton.servers, patterns) or default:
-            origin, value = found
+        found = find_setting(skeleton.servers, patterns)
+        if found and find_secrets(attribute, found[1]) and found[1] not in compose_text:
+            secrets.append(attribute)
+            print_plain(f"{attribute} is not copied from {found[0]}, since the Compose file itself does not have it")
+        elif copied := found or default:
+            origin, value = copied
             lines.append(f"    {attribute} = {json.dumps(value, ensure_ascii=False)}  # from {origin}\n")
             print_plain(f"{attribute} is copied into the adapter from {origin}")
         else:
             missing.append(attribute)
-    return f"{''.join(lines)}{_suggest_attributes(missing)}\n{skeleton.attributes}".lstrip("\n")
+    if secrets:
+        lines.append(f"    settings = {json.dumps(dict.fromkeys(secrets, ''))}\n")
+    properties = "".join(SETTING_PROPERTY.format(name=name) for name in secrets)
+    return f"{''.join(lines)}{_suggest_attributes(missing)}\n{skeleton.attributes}{properties}".lstrip("\n"), secrets
 
 
 def _suggest_attributes(names: Sequence[str]) -> str:

@@ -5,6 +5,7 @@ A mistake in one direction publishes a password, and in the other it only hides 
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Iterator
 
@@ -20,6 +21,9 @@ HARMLESS_NAME = re.compile(
     r"_(file|path|dir|env|name|encryption|algorithm|method|mode|type|policy|engine|backend|ttl|timeout|lifetime)$"
     r"|(fencing|continuation|page|initial|cluster)_?token$|^(no|skip|disable)_|(^|_)pass_through"
 )
+# Under such a name, only a value that looks generated is a secret: stores also have keys and fencing tokens.
+KEY_NAME = re.compile(r"(token|(^|_)key)_?\d*$")
+GENERATED_VALUE = re.compile(r"(?=.*[A-Za-z])(?=.*(\d[A-Za-z]|[a-z][A-Z]))[\w+=-][\w+/=.:-]{11,}")
 SWITCH_VALUE = re.compile(r"|true|false|on|off|yes|no|none|0|1|enabled|disabled|required|optional", re.IGNORECASE)
 MODE_VALUE = re.compile(
     r"[\d.]{1,3}|[\d.]{1,5}(ms|[smhd])|trust|peer|md5|scram[\w-]*|password|plain|basic|digest|simple|jwt|token|sasl|m?tls|cert"
@@ -28,6 +32,7 @@ MODE_VALUE = re.compile(
     re.IGNORECASE,
 )
 WEAK_SECRET = re.compile(r".{,5}|[A-Za-z]{,11}|\d{,11}")  # also occurs by chance, such as `postgres` or `1234`
+NUMBER_OR_PATH = re.compile(r"[\d.]+|~?/.*", re.DOTALL)
 LOGIN_NAME = re.compile(r"(^|_)(user(_?name|_?info)?|login|account)$")
 LOGIN_VALUE = re.compile(r"(?!\d+:)[\w.@-]*:(?!//)(.+)")  # user:password, but not uid:gid
 USER_AND_GROUP = re.compile(r"([\w-]+):(\1|0|\d000|nogroup|nobody|root|staff|users|wheel|daemon)")
@@ -85,6 +90,20 @@ def find_secrets(name: str, value: str) -> list[tuple[int, int]]:
     return spans
 
 
+@functools.cache
+def find_inherited_secrets(name: str, value: str) -> frozenset[str]:
+    """Returns those of an environment variable. Nobody has declared it a setting, so a doubtful one is no secret."""
+    found = (value[start:end] for start, end in find_secrets(name, value))
+    return frozenset(each for each in found if not WEAK_SECRET.fullmatch(each) and not NUMBER_OR_PATH.fullmatch(each))
+
+
+def hide_login(address: str) -> str:
+    """Returns an address to print."""
+    for start, end in reversed(find_secrets("", address)):
+        address = f"{address[:start]}***{address[end:]}"
+    return address
+
+
 def convert_to_snake_case(name: str) -> str:
     return re.sub(r"(?<=[a-z])(?=[A-Z])|[^A-Za-z0-9]+", "_", name.strip()).lower()
 
@@ -109,6 +128,8 @@ def _find_in_short_options(name: str, value: str) -> Iterator[tuple[int, int]]:
 
 def _is_secret(name: str, value: str) -> bool:
     name = convert_to_snake_case(name)
+    if KEY_NAME.search(name) and GENERATED_VALUE.fullmatch(value) and not PLAIN_WORDS.fullmatch(value.rstrip("=")):
+        return True
     if HARMLESS_NAME.search(name) or SWITCH_VALUE.fullmatch(value):
         return False
     if PASSWORD_NAME.search(name):

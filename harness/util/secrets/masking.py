@@ -4,15 +4,18 @@ Mask text only after it has been judged: a password may be a word that a verdict
 
 The length stays the same, because the harness keeps offsets into logs.
 
-A weak secret, such as `postgres` or `1234`, also occurs by chance. It is masked only as a whole word, and not in binary
-files or JSON lines, which that could damage.
+A weak secret, such as `postgres` or `1234`, also occurs by chance. It is masked only as a whole word. In binary files
+and JSON lines, a short one or a number is left alone, and in the events that Splitbrain reads, any weak one.
 """
 
 from __future__ import annotations
 
+import base64
 import functools
+import itertools
 import json
 import logging
+import math
 import mmap
 import os
 import re
@@ -28,6 +31,9 @@ from splitbrain.harness.util.secrets.references import VARIABLE_PREFIX, list_kno
 
 MIN_MASKED_LENGTH = 4
 MIN_CUT_LENGTH = 8
+MIN_ENCODED_LENGTH = 7  # Shorter Base64 occurs by chance.
+RARE_WORD = re.compile(r"[A-Za-z]{9,}")  # unlike `postgres`, `password` or `snapshot`
+EVENTS_FILE_NAME = "events.jsonl"
 RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[\w.-]+")
 TEXT_SNIFF_BYTES = 4096
 WORD_START = r"(?:(?<![A-Za-z0-9])|(?<=[\[;]\dm)|(?<=[\[;]\d\dm))"  # also after a colour code
@@ -111,8 +117,11 @@ def _overwrite_in_data(data: Any, secrets: frozenset[str]) -> Any:
 def _mask_file(path: Path, secrets: frozenset[str]) -> bool:
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         if path.suffix == ".jsonl" or b"\0" in content[:TEXT_SNIFF_BYTES]:
-            secrets = _drop_weak_secrets(secrets)
-        pattern = _build_pattern(secrets)
+            words = () if path.name == EVENTS_FILE_NAME else filter(RARE_WORD.fullmatch, secrets)
+            secrets = _drop_weak_secrets(secrets).union(words)
+        # A search for plain bytes is many times faster than one for a pattern.
+        spellings = _list_patterns_by_spelling(secrets).items()
+        pattern = "|".join(each for spelling, each in spellings if content.find(os.fsencode(spelling)) >= 0)
         spans = [match.span() for match in re.finditer(os.fsencode(pattern), content)] if pattern else []
     if not spans:
         return False
@@ -131,16 +140,29 @@ def _mask_file(path: Path, secrets: frozenset[str]) -> bool:
     return True
 
 
-@functools.cache
 def _build_pattern(secrets: frozenset[str]) -> str:
-    spellings = {spelling for secret in secrets for spelling in _list_spellings(secret)}
-    alternatives = []
-    for spelling in sorted(spellings, key=len, reverse=True):
+    return "|".join(_list_patterns_by_spelling(secrets).values())
+
+
+@functools.cache
+def _list_patterns_by_spelling(secrets: frozenset[str]) -> dict[str, str]:
+    """Returns the longest first."""
+    patterns = {encoded: re.escape(encoded) for secret in secrets for encoded in _list_base64_spellings(secret)}
+    for spelling in {spelling for secret in secrets for spelling in _list_spellings(secret)}:
         if not WEAK_SECRET.fullmatch(spelling):
-            alternatives.append(re.escape(spelling))
+            patterns[spelling] = re.escape(spelling)
         elif len(spelling) >= MIN_MASKED_LENGTH:
-            alternatives.append(rf"{WORD_START}{re.escape(spelling)}(?![A-Za-z0-9])")
-    return "|".join(alternatives)
+            patterns[spelling] = rf"{WORD_START}{re.escape(spelling)}(?![A-Za-z0-9])"
+    return dict(sorted(patterns.items(), key=lambda item: -len(item[0])))
+
+
+def _list_base64_spellings(secret: str) -> set[str]:
+    """Returns the characters that depend on the secret alone, for each place that it can have in a longer text."""
+    data, spellings = os.fsencode(secret), set()
+    for offset, encode in itertools.product(range(3), (base64.b64encode, base64.urlsafe_b64encode)):
+        start, end = math.ceil(offset * 4 / 3), (offset + len(data)) * 4 // 3
+        spellings.add(encode(bytes(offset) + data)[start:end].decode())
+    return {spelling for spelling in spellings if len(spelling) >= MIN_ENCODED_LENGTH}
 
 
 def _list_spellings(secret: str) -> set[str]:

@@ -17,7 +17,13 @@ import shlex
 from collections.abc import Iterable, Sequence
 
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.secrets.detection import WEAK_SECRET, convert_to_snake_case, find_secrets
+from splitbrain.harness.util.secrets.detection import (
+    WEAK_SECRET,
+    convert_to_snake_case,
+    find_inherited_secrets,
+    find_secrets,
+    hide_login,
+)
 
 VARIABLE_PREFIX = "SPLITBRAIN_SECRET_"
 REFERENCE = re.compile(rf"\$\{{({VARIABLE_PREFIX}\w*)\}}")
@@ -65,7 +71,7 @@ def hide_secrets_in_options(options: Iterable[str]) -> tuple[str, ...]:
 
 
 def hide_secrets_in_arguments(arguments: Sequence[str]) -> list[str]:
-    """Returns a command line whose `--set` options have references."""
+    """Returns a command line whose `--set` options have references, and whose addresses have no password."""
     hidden = []
     for previous, argument in itertools.pairwise(["", *arguments]):
         if previous == "--set":
@@ -73,7 +79,7 @@ def hide_secrets_in_arguments(arguments: Sequence[str]) -> list[str]:
         elif argument.startswith("--set="):
             hidden.append(f"--set={_hide_in_option(argument.removeprefix('--set='))}")
         else:
-            hidden.append(argument)
+            hidden.append(hide_login(argument) if "://" in argument else argument)
     return hidden
 
 
@@ -102,10 +108,15 @@ def describe_needed_secrets(options: Iterable[str]) -> str:
 
 
 def list_known_secrets() -> frozenset[str]:
+    """Returns those of settings, and those in the environment that nodes inherit."""
     choices = list_needed_variables(value for _, value in list(_declared_choices))
-    return frozenset(
-        os.environ[name] for name in os.environ if name.startswith(VARIABLE_PREFIX) and name not in choices
-    )
+    secrets: set[str] = set()
+    for name, value in os.environ.items():
+        if not name.startswith(VARIABLE_PREFIX):
+            secrets |= find_inherited_secrets(name, value)
+        elif name not in choices:
+            secrets.add(value)
+    return frozenset(secrets)
 
 
 def _hide_in_option(option: str) -> str:

@@ -1,5 +1,6 @@
 """Tests how secrets are recognized, replaced with references, and masked."""
 
+import base64
 import json
 import os
 from unittest import mock
@@ -167,3 +168,41 @@ def test_secret_in_a_url_or_a_clients_option_is_replaced(template, secret):
 )
 def test_ordinary_option_is_kept(value):
     assert hide_secrets("args", value) == value
+
+
+@pytest.mark.parametrize("user", ["a", "ad", "adm"])
+def test_secret_is_masked_in_base64(user):
+    hide_secrets_in_options(["password=swordfishes"])
+    masked = mask_secrets(base64.b64encode(f"{user}:swordfishes".encode()).decode())
+    assert masked.count("*") >= 13
+
+
+def test_long_word_is_masked_in_data_files(tmp_path):
+    hide_secrets_in_options(["password=swordfishes"])
+    for name, content in {"audit.jsonl": b'{"password": "swordfishes"}', "table": b"\0swordfishes\0"}.items():
+        (tmp_path / name).write_bytes(content)
+        mask_secrets_in_files([tmp_path / name])
+        assert (tmp_path / name).read_bytes() == content.replace(b"swordfishes", b"*" * 11)
+
+
+@pytest.mark.parametrize(
+    "option, is_secret",
+    [
+        ("cluster_token=K10a8f3c91d7e5b2", True),
+        ("gossip_key=pUqJrVyVRj5jsiYEkM", True),
+        ("initial_cluster_token=etcd-cluster-1", False),
+        ("partition_key=customerNumber", False),
+        ("max_keys=100", False),
+        ("start_key=1000000000000", False),
+    ],
+)
+def test_token_or_key_is_a_secret_if_it_looks_generated(option, is_secret):
+    assert (hide_secrets_in_options([option]) != (option,)) == is_secret
+
+
+def test_inherited_secrets_are_masked_and_other_variables_are_not(monkeypatch):
+    harmless = {"PWD": "/home/user/store-1", "MAX_TOKEN": "1000000000000", "PGPASSWORD": "postgres"}
+    for name, value in {"CI_JOB_TOKEN": "ghs_16C7e42F292c", "DB": "pg://u:Hs4-pw-91@db", **harmless}.items():
+        monkeypatch.setenv(name, value)
+    assert mask_secrets("ghs_16C7e42F292c Hs4-pw-91") == f"{'*' * 16} {'*' * 9}"
+    assert mask_secrets(" ".join(harmless.values())) == " ".join(harmless.values())
