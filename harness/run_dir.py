@@ -21,11 +21,14 @@ import msgspec
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode, temporary_path_for, write_atomically
+from splitbrain.harness.util.own_files import FALLBACK_PREFIX, choose_own_path
 from splitbrain.harness.util.program_name import PROGRAM
 
 MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB
+NEARLY_FULL_BYTES = MIN_FREE_BYTES // 2
 CAMPAIGN_SUMMARY_FILE = "findings.json"  # A campaign writes it beside its runs when it ends.
+RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}")
 DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 
 
@@ -96,7 +99,7 @@ def create_unique_folder(path: Path) -> Path:
 def is_disk_nearly_full(folder: Path) -> bool:
     """Checks whether nodes may have run out of space. etcd and ZooKeeper, for example, allocate 64 MB at a time."""
     try:
-        return shutil.disk_usage(folder).free < MIN_FREE_BYTES // 2
+        return shutil.disk_usage(folder).free < NEARLY_FULL_BYTES
     except OSError:
         return False
 
@@ -134,6 +137,7 @@ def create_results_dir(results_dir: Path) -> None:
 
 
 def _replace_symlink(link: Path, target: Path) -> None:
+    link = choose_own_path(link, lambda each: bool(RUN_FOLDER_NAME.match(each.readlink().name)))
     temporary_link = temporary_path_for(link)
     temporary_link.symlink_to(os.path.relpath(target, link.parent))
     temporary_link.replace(link)
@@ -153,7 +157,7 @@ def find_run_folder(results_dir: Path, run_name: str) -> Path:
     Raises:
         UsageError: There is no such run, or more than one.
     """
-    for candidate in (Path(run_name), results_dir / run_name):
+    for candidate in (Path(run_name), results_dir / run_name, results_dir / f"{FALLBACK_PREFIX}{run_name}"):
         if (candidate / "run.json").is_file():
             return candidate.resolve()
     # A run may be found twice: directly, and through a symlink. Resolving the paths removes the duplicate.

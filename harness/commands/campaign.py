@@ -53,6 +53,7 @@ from splitbrain.harness.diagnosis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.properties import format_property_lines
 from splitbrain.harness.reports.coverage.summary import describe_avoidance, format_fault_coverage_headline
+from splitbrain.harness.reports.run_index import find_index_page
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -244,7 +245,7 @@ def _print_campaign_summary(
         print_lines_with_label("triage", f"{PROGRAM} triage {relative_to_cwd(report.folder)}")
     print_lines_with_label("page", str(report.folder / "index.html"))
     print_lines_with_label("summary", str(report.folder / "summary.md"))
-    print_lines_with_label("all runs", str(report.folder.parent / "index.html"))
+    print_lines_with_label("all runs", str(find_index_page(report.folder.parent)))
 
 
 def _describe_bisection(bisection: Bisection, groups: list[GroupSummary]) -> list[str]:

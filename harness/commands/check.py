@@ -67,9 +67,11 @@ from splitbrain.harness.commands.saved_run import (
     list_histories_to_check,
     recheck_history_with_run_settings,
     require_known_workload,
+    require_trusted_runs,
 )
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
+    TrustOption,
     print_json,
     print_lines_with_label,
     print_notice,
@@ -144,11 +146,13 @@ def check_recorded_histories(
     steps: StepsOption = None,
     workers: WorkersOption = None,
     witness: WitnessOption = None,
+    trust: TrustOption = None,
     report: ReportOption = False,
     out: ReportFolderOption = "results",
     json: JsonOption = False,
 ) -> None:
     require_positive_options(budget=seconds, idle=idle, steps=steps, workers=workers)
+    require_trusted_runs(files, trust or [])
     if workload is not None:
         require_known_workload(workload, files)
     model_options = {

@@ -14,6 +14,7 @@ from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
     RunArgument,
+    TrustOption,
     print_json,
     print_notice,
     print_plain,
@@ -49,10 +50,11 @@ def regenerate_run_report(
     reanalyze: Annotated[
         bool, typer.Option("--reanalyze", help="Judge the run again, and show what differs from its stored outcome.")
     ] = False,
+    trust: TrustOption = None,
 ) -> None:
     folder = find_run_folder(Path(out), run)
     if reanalyze:
-        raise typer.Exit(EXIT_STATUS[_print_reanalysis(folder, as_json=json)])
+        raise typer.Exit(EXIT_STATUS[_print_reanalysis(folder, trust or [], as_json=json)])
     if not (folder / "history.jsonl").exists() and (folder / "report.html").exists():
         raise UsageError(
             f"the history of {folder.name} was deleted: its report.html stays as it is, since a new one would show less"
@@ -76,10 +78,10 @@ def regenerate_run_report(
         print_plain(str(page))
 
 
-def _print_reanalysis(folder: Path, *, as_json: bool) -> str:
+def _print_reanalysis(folder: Path, trusted: list[Path], *, as_json: bool) -> str:
     """Returns the new outcome."""
     try:
-        result = reanalyze_run(folder, print_notice)
+        result = reanalyze_run(folder, print_notice, trusted)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error
     verdict, differences = result.current.metadata, result.list_differences()

@@ -142,6 +142,17 @@ def _find_verdict_of_core(folder: Path) -> dict[str, Any] | None:
     return verdict if rows == verdict.get("core") and not run.imported_from else None
 
 
+def require_trusted_runs(paths: list[Path], trusted: list[Path]) -> None:
+    """Raises `UsageError` if checking one of these folders, histories or cores would execute a stranger's file."""
+    for path in paths:
+        source = path.absolute().parents[1] if path.absolute().match(CORE_FILE) else path
+        history = source / HISTORY_FILE if source.is_dir() else source
+        if (run := _read_run_of_history(history)) and run.plan.workload_files:
+            from splitbrain.harness.config.trust import require_trusted_files
+
+            require_trusted_files(run.plan.workload_files, history.parent, trusted)
+
+
 def require_known_workload(name: str, files: list[Path]) -> None:
     """Raises `UsageError` unless the workload is built in, belongs to one of the runs, or occurs in a file."""
     from splitbrain.workloads.catalog import WORKLOADS

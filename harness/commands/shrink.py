@@ -20,7 +20,7 @@ from splitbrain.harness.commands.terminal_output import (
 )
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.driver.scenario import encode_scenario
-from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
+from splitbrain.harness.failures.bug_report import adapter_folder, require_no_foreign_files, write_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import (
     SCENARIO_FILE,
     ReplaySource,
@@ -127,6 +127,8 @@ def write_bug_report_and_exit(
     With `only_measure`, the scenario is not shrunk. It is only rerun to measure how often it fails.
     """
     scenario, plan = source.scenario, source.scenario.plan
+    if out:
+        require_no_foreign_files(Path(out))
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
     failed_run = find_or_reproduce_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():

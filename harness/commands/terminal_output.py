@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
@@ -29,6 +30,10 @@ VERDICT_COLOURS = {
     **dict.fromkeys((Outcome.INCONCLUSIVE, "unknown"), "yellow"),
 }
 
+TrustOption = Annotated[
+    list[Path] | None,
+    typer.Option(metavar="FILE", help="Let the run execute this workload file or adapter from outside the project."),
+]
 JsonOption = Annotated[
     bool, typer.Option("--json", help="Print the result as one JSON object. Messages go to standard error.")
 ]

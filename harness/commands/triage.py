@@ -62,7 +62,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
     split_comma_option,
 )
-from splitbrain.harness.reports.run_index import NIGHTS_PAGE
+from splitbrain.harness.reports.run_index import find_nights_page
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import write_atomically
@@ -184,7 +184,7 @@ def _update_pages(folder: Path, campaign: str, lives: dict[str, Life], known: Se
         lives = derive_lives_until(results / latest.folder, campaign, latest, known)
     with contextlib.suppress(OSError):  # The results may belong to another user.
         write_failure_pages(results, campaign, lives.values(), only_news=False)
-        write_atomically(results / NIGHTS_PAGE, render_nights_page(results))
+        write_atomically(find_nights_page(results), render_nights_page(results))
 
 
 def find_campaign_folder(results: Path, name: str) -> Path:

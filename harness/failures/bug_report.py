@@ -27,6 +27,8 @@ from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.run_dir import create_unique_folder
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.program_name import PROGRAM_NAME, VERSION
 from splitbrain.harness.util.secrets.references import describe_needed_secrets
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
@@ -56,6 +58,19 @@ def adapter_folder(plan: Plan) -> Path:
     return Path(file).parent if file.endswith(".py") else Path()
 
 
+def require_no_foreign_files(folder: Path) -> None:
+    """Raises `UsageError` if a bug report in this folder would replace anything but the files of an earlier one."""
+    marks = {SCENARIO_FILE: '"plan"', REPORT_FILE: "Drawn by Splitbrain", ISSUE_FILE: "**Repeat**"}
+    for name, mark in (marks | {f"test_{_name_test(folder)}.py": "\n# By hand: "}).items():
+        path = folder / name
+        if path.exists() and not (path.is_file() and mark.encode() in path.read_bytes()):
+            raise UsageError(f"{path} exists, and Splitbrain has not written it: choose another folder with --out")
+
+
+def _name_test(folder: Path) -> str:
+    return re.sub(r"\W+", "_", folder.resolve().name)
+
+
 def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) -> Path:
     """Writes the bug report for a scenario, and returns the report's folder.
 
@@ -79,10 +94,10 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
         folder = create_unique_folder(adapter_folder(plan) / _make_folder_name(plan.target_name, violation))
     folder.mkdir(parents=True, exist_ok=True)
 
-    (folder / SCENARIO_FILE).write_bytes(encode_portable_scenario(scenario, folder))
+    write_atomically(folder / SCENARIO_FILE, encode_portable_scenario(scenario, folder).decode())
     page = render_html_report_if_missing(failed_run).read_text(encoding="utf-8")
     page = REPLAY_COMMAND_PATTERN.sub(lambda _: html.escape(_format_replay_command(scenario) + build_option), page)
-    (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
+    write_atomically(folder / REPORT_FILE, RELATIVE_LINK_PATTERN.sub(r"\1", page))
     title = _collapse_to_one_line(
         f"{plan.builds_name}: {describe_failure_signature(compute_finding_signature(violation))}"
     )
@@ -96,7 +111,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     if overview := build_overview(run):
         paragraphs += describe_violation(run, overview)
     paragraphs += [f"**{label}**: {text}" for label, text in _build_issue_sections(run, scenario, instructions)]
-    (folder / ISSUE_FILE).write_text("\n\n".join(paragraphs) + "\n", encoding="utf-8")
+    write_atomically(folder / ISSUE_FILE, "\n\n".join(paragraphs) + "\n")
     return folder
 
 
@@ -133,7 +148,7 @@ def _format_replay_command(scenario: Scenario) -> str:
 
 
 def _write_pytest_file(folder: Path, title: str, scenario: Scenario) -> None:
-    name = re.sub(r"\W+", "_", folder.resolve().name)
+    name = _name_test(folder)
     comment_lines = [*map(_collapse_to_one_line, scenario.summary), _describe_failure_rate(scenario)]
     source = TEST_TEMPLATE.format(
         title=title,
@@ -143,7 +158,7 @@ def _write_pytest_file(folder: Path, title: str, scenario: Scenario) -> None:
         scenario=SCENARIO_FILE,
         times=_count_replays_needed(scenario),
     )
-    (folder / f"test_{name}.py").write_text(source, encoding="utf-8")
+    write_atomically(folder / f"test_{name}.py", source)
 
 
 def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) -> Iterator[tuple[str, str]]:

@@ -37,12 +37,12 @@ from splitbrain.harness.util.files import (
     temporary_path_for,
     write_atomically,
 )
+from splitbrain.harness.util.own_files import choose_own_path, choose_page_path
 from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
 # The version of the cached rows. Increase it whenever you change how a row is computed from run.json.
 CACHE_VERSION = 4
-NIGHTS_PAGE = "nights.html"  # Campaigns write it beside index.html.
 # The page has this many of the newest runs that passed, and as many of the others. A browser stalls on many more.
 MAX_LISTED_RUNS = 1_000
 UNFINISHED = "unfinished"
@@ -173,11 +173,25 @@ def write_run_index_page(results: Path) -> Path:
     # Several processes may update the index at once. The lock ensures that the last writer has seen all finished runs.
     with lock_folder(results, wait=True):
         rows = RunIndex(results).list_runs()
-        temporary_path = temporary_path_for(results / "runs.parquet")
+        table_path = choose_own_path(results / "runs.parquet", _is_table_of_runs)
+        temporary_path = temporary_path_for(table_path)
         with temporary_path.open("wb") as file:
             pq.write_table(build_runs_table(rows), file)
-        temporary_path.replace(results / "runs.parquet")
-        return write_atomically(results / "index.html", render_index_page(rows, results))
+        temporary_path.replace(table_path)
+        return write_atomically(find_index_page(results), render_index_page(rows, results))
+
+
+def find_index_page(results: Path) -> Path:
+    return choose_page_path(results / "index.html", "Splitbrain runs")
+
+
+def find_nights_page(results: Path) -> Path:
+    """Campaigns write it."""
+    return choose_page_path(results / "nights.html", "Splitbrain nights")
+
+
+def _is_table_of_runs(path: Path) -> bool:
+    return not path.stat().st_size or {"outcome", "wall_seconds", "link"} <= set(pq.read_schema(path).names)
 
 
 def build_runs_table(rows: list[RunIndexRow]) -> pa.Table:
@@ -217,7 +231,7 @@ def render_index_page(rows: list[RunIndexRow], results: Path) -> str:
         dropdowns=build_filter_dropdowns(listed),
         runs=listed,
         unlisted_count=len(rows) - len(listed),
-        nights_page=NIGHTS_PAGE if (results / NIGHTS_PAGE).is_file() else "",
+        nights_page=page.name if (page := find_nights_page(results)).is_file() else "",
         night_pages=find_night_pages(listed, results),
     )
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.adapters.catalog import find_adapter
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.config.plan_resolution import resolve_plan
 from splitbrain.harness.config.spec import register_user_workloads
+from splitbrain.harness.config.trust import require_trusted_files
 from splitbrain.harness.diagnosis.excused_crashes import describe_excused_crashes
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
@@ -43,7 +45,9 @@ class Reanalysis(msgspec.Struct, frozen=True):
         return list(difflib.unified_diff(before, after, "stored", "now", lineterm=""))
 
 
-def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _: None) -> Reanalysis:
+def reanalyze_run(
+    folder: Path, print_message: Callable[[str], None] = lambda _: None, trusted: Collection[Path] = ()
+) -> Reanalysis:
     """Raises `UsageError` if the folder lacks what the analysis needs."""
     if not (folder / RUN_LOG_FILE).exists():
         raise UsageError(
@@ -54,8 +58,10 @@ def reanalyze_run(folder: Path, print_message: Callable[[str], None] = lambda _:
     if len(log.history) < 2 * len(log.operations.completions):
         raise UsageError(f"the history of {folder.name} was deleted or cut short, so it cannot be analyzed again")
     lost_logs = _replace_lost_logs(log, stored)
+    require_trusted_files(log.plan.workload_files, folder, trusted)
     register_user_workloads(log.plan)
     if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
+        require_trusted_files([find_adapter(log.plan.system).file], folder, trusted)
         resolve_plan(log.plan)
     analysis = analyze_run(log, print_message)
     analysis.caveats += [line for line in stored.metadata.get("caveats", ()) if line.startswith(MASKING_CAVEAT)]

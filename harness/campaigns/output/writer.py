@@ -25,7 +25,7 @@ from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.campaigns.output.overview import NightOverview, build_night_overview
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.samples import collect_samples
-from splitbrain.harness.reports.run_index import NIGHTS_PAGE, write_run_index_page
+from splitbrain.harness.reports.run_index import find_nights_page, write_run_index_page
 from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.util.files import write_atomically
 
@@ -44,7 +44,7 @@ def write_campaign_outputs(report: CampaignReport) -> None:
     write_seed_table(folder / SEED_TABLE_FILE, report.metadata, report.results, read_journal(folder))
     if report.ended:
         _write_summary_json(report, summary)
-        write_atomically(folder.parent / NIGHTS_PAGE, render_nights_page(folder.parent))
+        write_atomically(find_nights_page(folder.parent), render_nights_page(folder.parent))
     write_run_index_page(folder.parent)
 
 
@@ -57,7 +57,7 @@ def write_campaign_summary(report: CampaignReport) -> None:
 
 def withdraw_campaign_outputs(report: CampaignReport) -> None:
     """Makes the files say that the campaign has not ended. They are removed first, which works on a full disk too."""
-    folder, nights_page = report.folder, report.folder.parent / NIGHTS_PAGE
+    folder, nights_page = report.folder, find_nights_page(report.folder.parent)
     for path in (*(folder / name for name in ("junit.xml", "summary.md", "index.html", SUMMARY_FILE)), nights_page):
         with contextlib.suppress(OSError):
             path.unlink()

@@ -16,7 +16,7 @@ from splitbrain.harness.driver.scenario import Conditions, Scenario
 from splitbrain.harness.failures.bug_report import ISSUE_FILE, REPORT_FILE
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.run_index import CACHE_FILE, NIGHTS_PAGE
+from splitbrain.harness.reports.run_index import CACHE_FILE
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.search.history_file import MEMORY_FOLDER
 from splitbrain.harness.util.errors import UsageError
@@ -170,7 +170,7 @@ def test_results_are_no_changes(store, out):
     run.write_json("run.json", {})
     run.update_latest_links(Outcome.VIOLATION)
     campaign = "nightly-20270101T123612Z-893309"
-    for name in (CACHE_FILE, NIGHTS_PAGE, f"{CACHE_FOLDER}/a", f"{MEMORY_FOLDER}/a", f"{campaign}/findings.json"):
+    for name in (CACHE_FILE, "nights.html", f"{CACHE_FOLDER}/a", f"{MEMORY_FOLDER}/a", f"{campaign}/findings.json"):
         write(results / name)
     (results / "nightly").symlink_to(campaign)
     assert build(store, "").metadata == before
