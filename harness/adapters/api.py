@@ -268,6 +268,8 @@ class System:
     """Whether the client library is part of the system under test. The adapter check then allows it to retry."""
     tries_other_nodes: bool = True
     """Whether a client may try another node if its own node fails. Set this to False if sessions are tied to a node."""
+    host_ports: Sequence[int] = ()
+    """The ports of this machine that the test may connect to, such as that of a helper. Others are refused."""
     build: str = ""
     """The value of `--build`, or "" if the option was not given."""
     repository: str | Path = ""

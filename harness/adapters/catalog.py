@@ -53,7 +53,6 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options, list_known_secrets
-from splitbrain.harness.util.text_files import read_user_text
 
 ADAPTERS_FOLDER = Path(__file__).resolve().parent
 BUILTIN = "splitbrain"
@@ -371,8 +370,6 @@ def find_and_set_up_adapter(
     choice = _choose_adapter(adapter_name, build, settings, options, varied_options)
     choice = msgspec.structs.replace(choice, role_counts=dict(role_counts or {}))
     choice, loaded, built = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_name))
-    for note in loaded.capabilities.notes:
-        print_message(note)
     choice = msgspec.structs.replace(choice, settings=loaded.settings)
     public_settings = hide_secrets_in_settings(
         loaded.capabilities.settings, choice.options, loaded.capabilities.settings_with_choices
@@ -457,8 +454,6 @@ def _load_and_build(
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
     choice = _provide_libraries(msgspec.structs.replace(choice, build=build), print_message)
     loaded = _load_in_subprocess(choice)
-    if build:
-        _require_build_support(adapter_name, build, loaded)
     if not loaded.capabilities.repository:
         return choice, loaded, None
     repository = _open_repository(loaded.capabilities, adapter_name)
@@ -475,16 +470,6 @@ def _provide_libraries(choice: AdapterChoice, print_message: LogMessage) -> Adap
     folder = install_adapter_libraries(Path(choice.file), print_message)
     versions = read_library_versions(Path(choice.file), folder)
     return msgspec.structs.replace(choice, libraries=folder, library_versions=versions)
-
-
-def _require_build_support(adapter_name: str, build: str, loaded: LoadResult) -> None:
-    """Raises `UsageError` if the user has passed `--build`, but the adapter's code never reads that option.
-
-    The run would otherwise test the default version of the store, while the user believes that it tests another one.
-    """
-    attribute = ".source" if loaded.capabilities.repository and build.startswith("git:") else ".build"
-    if not any(attribute in read_user_text(Path(source), errors="replace") for source in loaded.sources):
-        raise UsageError(f"the adapter {adapter_name} has no build {build!r}: it never reads self{attribute}")
 
 
 def _open_repository(capabilities: AdapterCapabilities, adapter_name: str) -> Repository:

@@ -22,6 +22,7 @@ from typing import Any, TypedDict, cast
 
 import msgspec
 
+from splitbrain.harness.adapters import build_use
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.client_program.build import ClientProgramError, build_client_program
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
@@ -33,7 +34,7 @@ from splitbrain.harness.adapters.declarations.aliases import (
     get_member_by_any_alias,
     member_name_used_by_adapter,
 )
-from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration, read_compose_declaration
+from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration, is_port_list, read_compose_declaration
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultDeclaration
 from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
 from splitbrain.harness.adapters.declarations.protocol_client import (
@@ -59,7 +60,7 @@ from splitbrain.harness.adapters.source_lines import (
     format_error_with_location,
     locate_method_definition,
 )
-from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
+from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology, generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.text_files import read_python_source, read_user_text
 
@@ -69,6 +70,7 @@ LOAD_TIMEOUT_SECONDS = 20.0
 # The timeout for an adapter's `prepare` method. It is long because that method may compile the store.
 PREPARE_TIMEOUT_SECONDS = 600.0
 EXIT_USAGE_ERROR = 2
+TRIAL_NODES = 3
 # The methods that shipped adapters got later, by the earlier methods with which they have to agree.
 DEPENDENT_METHODS = {
     ("write",): ("delete",),
@@ -95,6 +97,7 @@ ATTRIBUTE_RULES: dict[str, tuple[Callable[[Any], bool], str]] = {
     ),
     "survives_minority_loss": (lambda value: value is None or isinstance(value, bool), "True, False or None"),
     "environment": (lambda value: isinstance(value, Mapping) or callable(value), "a dict: {'NAME': 'value'}"),
+    "host_ports": (is_port_list, "a list of ports: [8474]"),
     "run_as": (lambda value: isinstance(value, str), "the name of a user"),
     "packages": (lambda value: not isinstance(value, str), 'a list: ["etcd-server"]'),
     "workloads": (lambda value: isinstance(value, Iterable) and not isinstance(value, str), 'a list: ["queue"]'),
@@ -170,6 +173,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     settings_with_choices: tuple[str, ...] = ()
     workloads: tuple[str, ...] = ()
     run_as: str = ""
+    host_ports: tuple[int, ...] = ()
     client_timeout_seconds: float = 1.0
     uses_first_start: bool = False
     """Whether the adapter's code mentions `node.first_start`."""
@@ -190,7 +194,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     has_local_state: bool = False
     """Whether the adapter has the method `local_state(node)`."""
     notes: tuple[str, ...] = ()
-    """Messages that tell the user which of the adapter's attributes are ignored."""
+    """Caveats, such as the features that the probe of a server has missed."""
     survives_power_cuts: bool = True
     survives_first_start_crash: bool = True
     survives_minority_loss: bool | None = None
@@ -369,6 +373,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         "name": adapter_class.__name__,
         "environment": {str(name): str(value) for name, value in shared_variables.items()},
         "workloads": [getattr(workload, "name", workload) for workload in system.workloads],
+        "host_ports": list(system.host_ports),
         "has_leader": "is_leader" in methods,
         "methods": sorted((methods | listed_operations) - set(dir(System))),
         "namesake_methods": list_namesake_methods(system, (*methods, *(program.operations if program else ()))),
@@ -384,7 +389,8 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         **_read_optional_declarations(system),
         **_read_role_declarations(system, role_counts or {}),
     }
-    fields["notes"] += describe_misspelled_attributes(system, source)
+    if mistakes := describe_misspelled_attributes(system, source):
+        raise AdapterError("; ".join(mistakes))
     try:
         return msgspec.convert(msgspec.to_builtins(fields, enc_hook=str), AdapterCapabilities, strict=False)
     except msgspec.ValidationError as error:
@@ -444,7 +450,6 @@ class _OptionalDeclarations(TypedDict):
     expected_crashes: list[str]
     reuses_builds: bool
     has_local_state: bool
-    notes: list[str]
     protocol: ProtocolDeclaration | None
     workload_groups: tuple[tuple[str, ...], ...]
 
@@ -466,7 +471,6 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "expected_crashes": optional_attributes.read_log_patterns(system, "expected_crashes"),
             "reuses_builds": optional_attributes.read_flag(system, "reuses_builds"),
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
-            "notes": optional_attributes.describe_ignored_attributes(system),
             "protocol": read_protocol_declaration(system),
             "workload_groups": getattr(system, "_workload_groups", ()),
         }
@@ -556,7 +560,8 @@ def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) 
             capabilities, dict(selected_adapter.settings), [], _list_source_files(Path(selected_adapter.file))
         )
     system.settings = {**system.settings, **(system.prepare() or {})}
-    version_command = [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in system.version()]
+    with build_use.ignore_reads():
+        version_command = [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in system.version()]
     capabilities = msgspec.structs.replace(
         read_capabilities(system, selected_adapter.role_counts), varied_options=varied_options
     )
@@ -569,6 +574,19 @@ def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) 
         build_client_program(program, is_of_revision=program.from_source and system.build.startswith("git:"))
         sources += program.list_files()
     return LoadResult(capabilities, dict(system.settings), version_command, sources)
+
+
+def _require_build_use(system: System, choice: AdapterChoice, capabilities: AdapterCapabilities) -> None:
+    """Raises `UsageError` if the nodes would be the same without `--build`."""
+    if not choice.build or (capabilities.repository and not choice.source):
+        return
+    name = "source" if choice.source and choice.build.startswith("git:") else "build"
+    topology = capabilities.describe_topology(generate_node_names(choice.settings.get("node_count") or TRIAL_NODES))
+    if not build_use.is_attribute_used(system, name, topology):
+        raise UsageError(
+            f"the adapter {capabilities.name} has no build {choice.build!r}: it never reads self.{name} in `prepare`,"
+            " `command` or `environment`"
+        )
 
 
 def _choose_varied_options(system: System, selected_adapter: AdapterChoice) -> tuple[str, ...]:
@@ -614,7 +632,11 @@ def main() -> int:
         try:
             system = load_adapter(selected_adapter)
             results.put(None)
-            results.put(_apply_options_and_prepare(system, selected_adapter))
+            if selected_adapter.build:
+                build_use.watch_build_attributes()
+            loaded = _apply_options_and_prepare(system, selected_adapter)
+            _require_build_use(system, selected_adapter, loaded.capabilities)
+            results.put(loaded)
         except UsageError as error:
             exit_status = EXIT_USAGE_ERROR
             results.put(str(error))

@@ -30,7 +30,7 @@ class Compose:
         one_shot: Sequence[str] = (),
         skip: Sequence[str] = (),
         profiles: Sequence[str] = (),
-        host_ports: Sequence[int] | None = None,
+        host_ports: Sequence[int] = (),
     ) -> None:
         """Describes which Compose files and services make up the store under test.
 
@@ -41,23 +41,23 @@ class Compose:
             skip: services that are not started, such as dashboards.
             profiles: the profiles to enable.
             host_ports: the ports of this machine to which clients may connect, such as that of a helper. Published
-                ports lead to the test's containers, and all others are refused. With None, they only give a warning.
+                ports lead to the test's containers, and all others are refused.
         """
         if not files or not all(isinstance(file, str | os.PathLike) for file in files):
             raise TypeError('Compose needs the names of its files, as in Compose("compose.yaml", "test.yaml")')
         for name, value in {"one_shot": one_shot, "skip": skip, "profiles": profiles}.items():
             if not isinstance(value, list | tuple) or not all(isinstance(item, str) for item in value):
                 raise TypeError(f"`{name}` of Compose is {value!r}; it must be a list of names")
-        if host_ports is not None and not _is_port_list(host_ports):
+        if not is_port_list(host_ports):
             raise TypeError(f"`host_ports` of Compose is {host_ports!r}; it must be a list of ports, such as [8474]")
         self.files = files
         self.one_shot = tuple(one_shot)
         self.skip = tuple(skip)
         self.profiles = tuple(profiles)
-        self.host_ports = None if host_ports is None else tuple(host_ports)
+        self.host_ports = tuple(host_ports)
 
 
-def _is_port_list(value: object) -> bool:
+def is_port_list(value: object) -> bool:
     return isinstance(value, list | tuple | range) and all(type(port) is int and 0 < port < 1 << 16 for port in value)
 
 
@@ -72,7 +72,7 @@ class ComposeDeclaration(msgspec.Struct, frozen=True):
     skip: tuple[str, ...]
     profiles: tuple[str, ...]
     roles: dict[str, Role]
-    host_ports: tuple[int, ...] | None = None
+    host_ports: tuple[int, ...] = ()
 
 
 def read_compose_declaration(system: System) -> ComposeDeclaration | None:
@@ -100,9 +100,8 @@ def read_compose_declaration(system: System) -> ComposeDeclaration | None:
             raise RoleError(f"{name} is not used together with `compose`; say that in the Compose file")
     folder = Path(inspect.getfile(type(system))).parent
     files = tuple(os.path.normpath(folder / file) for file in compose.files)
-    return ComposeDeclaration(
-        files, compose.one_shot, compose.skip, compose.profiles, _read_roles(system), compose.host_ports
-    )
+    host_ports = (*compose.host_ports, *system.host_ports)
+    return ComposeDeclaration(files, compose.one_shot, compose.skip, compose.profiles, _read_roles(system), host_ports)
 
 
 def _read_roles(system: System) -> dict[str, Role]:

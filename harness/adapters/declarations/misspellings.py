@@ -16,8 +16,8 @@ MIN_SIMILARITY = 0.8
 
 
 def describe_misspelled_attributes(adapter: System, source: str) -> list[str]:
-    """Returns a warning for each such attribute. One that `source`, the adapter's code, reads is the adapter's own."""
-    warnings = []
+    """Returns an error for each such attribute. One that `source`, the adapter's code, reads is the adapter's own."""
+    messages = []
     inherited = [name for name in list_client_members(adapter) if not name.startswith("_")]
     declarations = (*DECLARATIONS, *inherited)
     for name in dir(adapter):
@@ -27,8 +27,9 @@ def describe_misspelled_attributes(adapter: System, source: str) -> list[str]:
             continue
         meant = _find_similar_declaration(name.lower(), declarations)
         if meant and _is_unread_assignment(name, source):
-            warnings.append(f"{type(adapter).__name__}.{name} is ignored: did you mean {meant}?")
-    return warnings
+            advice = "If it is your own, begin its name with an underscore"
+            messages.append(f"{type(adapter).__name__}.{name} is unknown: did you mean {meant}? {advice}")
+    return messages
 
 
 def _is_unread_assignment(name: str, source: str) -> bool:

@@ -1,12 +1,5 @@
 """Reads and validates an adapter's optional attributes, such as `maintenance` and `custom_faults`.
 
-An older adapter may already use one of these names for something else, and must keep working. Take `maintenance`, which
-should be a list of method names:
-
-- If it is a class attribute that holds a list, it is used.
-- If it is a class attribute of the wrong type, it is ignored. The user gets a note, in case this is a mistake.
-- If it is a method or an instance attribute, it is ignored silently.
-
 This module runs in the adapter's environment, so it uses only the standard library.
 """
 
@@ -48,34 +41,16 @@ CUSTOM_FAULT_PARAMETERS = {
 
 
 class DeclarationError(Exception):
-    """An optional attribute of an adapter, such as `maintenance`, has the right type but invalid contents."""
-
-
-def describe_ignored_attributes(adapter: System) -> list[str]:
-    """Returns a warning message for each optional adapter attribute that is ignored because it has the wrong type."""
-    notes = []
-    for name, (types, expected) in EXPECTED_SHAPES.items():
-        value = getattr(type(adapter), name, None)
-        has_expected_shape = isinstance(value, types)
-        if name == "custom_faults" and has_expected_shape and value:
-            has_expected_shape = _has_custom_faults(value)
-        if value is None or has_expected_shape or isinstance(value, property) or callable(value):
-            continue
-        notes.append(f"{type(adapter).__name__}.{name} is ignored: it is {value!r}, not {expected}")
-    return notes
+    """An optional attribute of an adapter, such as `maintenance`, is invalid."""
 
 
 def _read_declaration(adapter: System, name: str) -> Any:
-    """Returns the value of an adapter's optional attribute, or None if the adapter's class does not declare it.
-
-    The value is read from the instance, because the adapter's `prepare` method may have changed it.
-    """
+    """Returns None if the adapter does not declare the attribute."""
     types, expected = EXPECTED_SHAPES[name]
-    if not isinstance(getattr(type(adapter), name, None), types):
-        return None
-    value = getattr(adapter, name)
-    if not isinstance(value, types):
-        raise DeclarationError(f"{name} is {value!r}; it must be {expected}")
+    value = getattr(adapter, name, None)
+    if value is not None and not isinstance(value, types):
+        found = "a method" if inspect.ismethod(value) else repr(value)
+        raise DeclarationError(f"{name} is {found}; it must be {expected}")
     return value
 
 
@@ -152,8 +127,6 @@ def read_maintenance_actions(adapter: System) -> list[str]:
 def read_custom_faults(adapter: System) -> dict[str, CustomFaultDeclaration]:
     """Validates the adapter's user-defined faults (`custom_faults`), and returns their declarations by name."""
     classes = _read_declaration(adapter, "custom_faults") or {}
-    if not _has_custom_faults(classes):
-        return {}
     declarations = {}
     for name, fault_class in classes.items():
         if not isinstance(name, str) or not isinstance(fault_class, type) or not issubclass(fault_class, CustomFault):
@@ -162,17 +135,6 @@ def read_custom_faults(adapter: System) -> dict[str, CustomFaultDeclaration]:
         _validate_custom_fault_class(fault_class)
         declarations[name] = CustomFaultDeclaration(has_undo=fault_class.undo is not CustomFault.undo)
     return declarations
-
-
-def _has_custom_faults(values_by_name: Mapping[Any, Any]) -> bool:
-    """Returns whether a dict contains a subclass or an instance of `CustomFault`.
-
-    This check is needed because an older adapter may use the attribute name `custom_faults` for something else.
-    """
-    return any(
-        isinstance(value, CustomFault) or (isinstance(value, type) and issubclass(value, CustomFault))
-        for value in values_by_name.values()
-    )
 
 
 def _validate_custom_fault_class(fault_class: type[CustomFault]) -> None:

@@ -18,7 +18,6 @@ from splitbrain.harness.adapter_check.conformance import AdapterCheckResult, run
 from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
-from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
 from tests.support.harness.installed_stores import skip_unless_installed
 from tests.support.sampling import REPETITION, tiered_params
@@ -279,19 +278,6 @@ def test_a_method_that_resembles_a_missing_operation_gets_a_note() -> None:
     assert notes == ["wriet() is not an operation: did you mean write()?"]
     assert _find_misspelled_methods(["read", "write", "writes"]) == []
     assert _find_misspelled_methods(["transact", "ready"]) == []
-
-
-def test_a_build_is_refused_if_the_adapter_never_reads_it() -> None:
-    with pytest.raises(UsageError, match=r"has no build 'v2': it never reads self\.build"):
-        find_and_set_up_adapter(f"{ADAPTERS}/right.py", "v2", {"cluster": "local", "seed": 1}, print)
-
-
-def test_a_revision_is_refused_if_the_adapter_never_reads_its_source_folder(tmp_path: Path) -> None:
-    file = tmp_path / "mine.py"
-    body = '    repository = "."  # with all sources\n\n    def command(self, node, nodes):\n        return ["store"]\n'
-    file.write_text(f"from splitbrain.systems import System\n\n\nclass Mine(System):\n{body}")
-    with pytest.raises(UsageError, match=r"has no build 'git:HEAD': it never reads self\.source"):
-        find_and_set_up_adapter(str(file), "git:HEAD", {"cluster": "local", "seed": 1}, print)
 
 
 @pytest.mark.thorough

@@ -93,10 +93,9 @@ def test_mistake_in_the_declaration_is_explained(tmp_path: Path, methods: str, d
 
 
 @pytest.mark.parametrize("declaration", ['{"slow": 3}', "[Reshard]"])
-def test_unrelated_attribute_of_that_name_is_ignored_with_a_note(tmp_path: Path, declaration: str) -> None:
-    capabilities = read_capabilities(load_adapter(AdapterChoice(write_adapter(tmp_path, declaration=declaration))))
-    assert capabilities.custom_faults == {}
-    assert "custom_faults is ignored" in capabilities.notes[0]
+def test_attribute_without_custom_faults_is_an_error(tmp_path: Path, declaration: str) -> None:
+    with pytest.raises(AdapterError, match="it must be a dict from names to subclasses of CustomFault"):
+        read_capabilities(load_adapter(AdapterChoice(write_adapter(tmp_path, declaration=declaration))))
 
 
 @pytest.mark.parametrize("faults", [("reshrad",), ("reshrad:leader",), ("chaos", "-reshrad")])

@@ -1,12 +1,13 @@
 """Tests that a pass says what it did not test, in the terminal, in run.json and in the report."""
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 
 import msgspec
 import pytest
 
-from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter, read_capabilities
 from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.config.plan import Plan
@@ -93,7 +94,7 @@ def test_role_that_no_client_reads_is_named(make_run, tmp_path):
         ("bucket = 'b'", None),
     ],
 )
-def test_misspelled_attribute_gets_a_warning(tmp_path, monkeypatch, body, meant):
+def test_misspelled_attribute_is_an_error(tmp_path, monkeypatch, body, meant):
     monkeypatch.syspath_prepend(tmp_path)  # This restores the path, to which loading adds the adapter's folder.
-    notes = read_capabilities(load_adapter(AdapterChoice(write_adapter(tmp_path, body)))).notes
-    assert [note.rpartition(" ")[2] for note in notes] == ([f"{meant}?"] if meant else [])
+    with pytest.raises(AdapterError, match=f"did you mean {meant}[?]") if meant else nullcontext():
+        assert read_capabilities(load_adapter(AdapterChoice(write_adapter(tmp_path, body)))).name == "Store"

@@ -41,10 +41,17 @@ class CacheEntry:
 
     @property
     def is_built(self) -> bool:
-        return self._built_marker.exists() and self.clone.is_dir()  # The user may have deleted the clone.
+        """The user may have deleted the clone, and a cache that was restored in part may lack a program."""
+        try:
+            programs = self._built_marker.read_bytes().split(b"\0")
+        except FileNotFoundError:
+            return False
+        return all((self.clone / os.fsdecode(program)).exists() for program in programs)
 
     def mark_as_built(self) -> None:
-        self._built_marker.touch()
+        files = (Path(parent, name) for parent, _, names in os.walk(self.clone) for name in names)
+        programs = (path for path in files if path.exists() and (path.suffix == ".jar" or os.access(path, os.X_OK)))
+        self._built_marker.write_bytes(b"\0".join(bytes(path.relative_to(self.clone)) for path in programs))
 
     def clear(self) -> None:
         self._built_marker.unlink(missing_ok=True)

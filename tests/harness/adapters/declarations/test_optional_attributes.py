@@ -69,32 +69,22 @@ def test_a_wrong_declaration_is_refused(tmp_path, body, message):
         load_capabilities(tmp_path, body)
 
 
-def test_an_older_adapter_may_use_the_names_for_its_own_purposes(tmp_path):
-    body = """
-varied = True
-log_ignore = "debug"
+@pytest.mark.parametrize(
+    "body",
+    [
+        "varied = True",
+        'log_errors = "checksum mismatch"',
+        "def __init__(self): self.log_ignore = 'debug'",
+        "def maintenance(self, node): ...",
+    ],
+)
+def test_declaration_of_the_wrong_type_is_an_error(tmp_path, body):
+    with pytest.raises(AdapterError, match="it must be a"):
+        load_capabilities(tmp_path, body)
 
-def __init__(self):
-    self.log_errors = [OSError()]
 
-def maintenance(self, client, key): ...
-def local_state(self, client, key): ...
-"""
-    notes = []
-    capabilities = find_and_set_up_adapter(
-        write_adapter(tmp_path, body), "", {"cluster": "local"}, notes.append
-    ).capabilities
-    assert not any(
-        [
-            capabilities.varied,
-            capabilities.maintenance,
-            capabilities.log_errors,
-            capabilities.log_ignore,
-            capabilities.has_local_state,
-        ]
-    )
-    assert "maintenance" in capabilities.methods
-    assert [note.partition(":")[0] for note in notes] == ["Store.varied is ignored", "Store.log_ignore is ignored"]
+def test_declaration_may_be_a_property(tmp_path):
+    assert load_capabilities(tmp_path, "log_errors = property(lambda _: ['bad'])").log_errors == ("bad",)
 
 
 def test_the_operator_distinguishes_completed_actions_from_failed_and_declined_ones(tmp_path):

@@ -15,6 +15,7 @@ from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, inspect
 from splitbrain.harness.adapters.preparation.git import build_cache
 from splitbrain.harness.adapters.preparation.git_builds import FullDiskError, Repository, build_store_from_source
 from splitbrain.harness.cache_directory import MAX_CACHED_BUILDS
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.store_clone import (
     MAKE,
@@ -268,9 +269,16 @@ def test_a_clean_build_replaces_a_reused_one(store, tmp_path):
 
 
 def test_reuse_needs_a_boolean(store, tmp_path):
-    messages = []
-    assert not set_up(write_adapter(tmp_path, reuse="'no'"), "HEAD", messages.append).capabilities.reuses_builds
-    assert "Store.reuses_builds is ignored: it is 'no', not True or False" in messages
+    with pytest.raises(ClusterError, match="reuses_builds is 'no'; it must be True or False"):
+        set_up(write_adapter(tmp_path, reuse="'no'"), "HEAD")
+
+
+def test_a_cached_build_that_lacks_its_program_is_built_again(store):
+    make = ("sh", "-c", "touch server; chmod +x server")
+    program = build_store_from_source(store, "git:HEAD", make, ignore_message).folder / "server"
+    program.unlink()
+    assert build_store_from_source(store, "git:HEAD", make, ignore_message).folder == program.parent
+    assert program.exists()
 
 
 def test_a_reused_build_is_not_used_once_reuse_is_off(store):
