@@ -1,4 +1,4 @@
-"""Finds the CPU and memory that this process may use, which in a container are less than the machine has."""
+"""Finds the CPU, memory and processes that this process may use, which in a container are less than the machine has."""
 
 from __future__ import annotations
 
@@ -32,6 +32,27 @@ def measure_memory_limit_bytes() -> int:
     for folder in _list_cgroup_folders("memory"):
         limits += _read_numbers(folder, "memory.max", "memory.high", "memory.limit_in_bytes")
     return min(limits)
+
+
+def measure_free_memory_bytes() -> int:
+    """Also subtracts what the cgroups' processes have taken. The kernel can reclaim their cached files."""
+    amounts = [measure_memory_limit_bytes()]
+    for folder in _list_cgroup_folders("memory"):
+        used = re.findall(r"(?m)^(?:anon|shmem|total_rss|total_shmem) (\d+)", _read(folder / "memory.stat"))
+        limits = _read_numbers(folder, "memory.max", "memory.high", "memory.limit_in_bytes")
+        amounts += [limit - sum(map(int, used)) for limit in limits]
+    return min(amounts)
+
+
+def measure_process_limit() -> float:
+    """Returns how many processes and threads the kernel, the user's limits and the cgroups allow."""
+    limits = _read_numbers(PROC / "sys/kernel", "pid_max", "threads-max")
+    limits += map(int, re.findall(r"Max processes +(\d+)", _read(PROC / "self/limits")))
+    for folder in _list_cgroup_folders("pids"):
+        match _read_numbers(folder, "pids.max", "pids.current"):
+            case [limit, used]:
+                limits.append(limit - used)
+    return min(limits, default=math.inf)
 
 
 def describe_machine_limits() -> str:

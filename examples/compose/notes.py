@@ -4,7 +4,7 @@ from splitbrain.systems import Compose, Role, System, http_request
 
 
 class Notes(System):
-    compose = Compose("compose.yaml", host_ports=[])
+    compose = Compose("compose.yaml")
     roles = {
         "storage": Role(port=8080),
         "api": Role(port=8080, clients=True),

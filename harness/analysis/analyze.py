@@ -30,7 +30,8 @@ and it keeps the rule and the evidence. These are its principles:
    (`review/outage_causes.py`). Otherwise the mark of a harmless exit would hide a dead cluster. Likewise, a failure is
    a symptom of another only if something links them (`harness/diagnosis/symptoms.py`).
 6. **The machine is blamed only for what this run has suffered** (`review/machine_shortages.py`,
-   `review/slowdowns.py`). "No space left" in a log may come from a fault, or from a limit of the store's own.
+   `review/slowdowns.py`). "No space left" in a log may come from a fault, or from a limit of the store's own. A node
+   that has taken the machine's memory or disk itself is the store's failure (`overruns.py`).
 7. **A pass is earned:** the faults took effect, and enough operations succeeded (`pass_criteria.py`). Power cuts,
    partitions and reads reached the data (`durability.py`, `missed_cuts.py`, `restart_reads.py`). A run that misses that
    is a shortfall, unless the store refused the load, replaced no leader or kept growing. What a pass did not test, and
@@ -64,6 +65,7 @@ from splitbrain.harness.analysis.majority_outages import check_majorities
 from splitbrain.harness.analysis.majority_service import MajorityService
 from splitbrain.harness.analysis.missed_cuts import evaluate_cut_criteria
 from splitbrain.harness.analysis.outages import Outage
+from splitbrain.harness.analysis.overruns import judge_overrun
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
@@ -155,7 +157,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     served = MajorityService(log, slumps.service)
     outages = [*check_majorities(log, served), *_check_liveness(log, slumps)]
     raft, disks, raft_logs = _check_raft(log)
-    log.findings += _failed_heal_findings(log)
+    log.findings += [*_failed_heal_findings(log), *judge_overrun(log)]
     reread_count = count_updates_read_after_restarts(log)
     criteria, resources = evaluate_pass_criteria(log), None
     if should_check_resource_growth(log.plan):

@@ -60,8 +60,9 @@ from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_ca
 from splitbrain.harness.campaigns.night_repair import NightRepair
 from splitbrain.harness.campaigns.output.writer import withdraw_campaign_outputs, write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, write_campaign_metadata
-from splitbrain.harness.campaigns.retention import delete_expired_runs, make_room
+from splitbrain.harness.campaigns.retention import delete_expired_runs, make_room, mask_unfinished_runs
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.budget import read_users_budget
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.diagnosis.failure import Failure
@@ -104,6 +105,7 @@ def run_campaign(
     _warn_about_referenced_files(campaign, file, progress)
     cells = expand_campaign(campaign, file, campaign.name)
     timeout_seconds = parse_duration_seconds(campaign.timeout, "timeout")
+    read_users_budget()  # A wrong value would fail every run.
     has_results = out.is_dir()  # Otherwise the lock waits, so that a refused campaign leaves no folder behind.
     with contextlib.ExitStack() as night, limit_builds(timeout_seconds):
         deletions = _take_over_results(campaign, file, out, night, progress, fresh=fresh) if has_results else []
@@ -129,6 +131,7 @@ def run_campaign(
                     folder, metadata, commit_log, progress, max_jobs=max_jobs, has_workers=has_workers
                 )
                 bisections.print_warnings()
+            locks.callback(mask_unfinished_runs, folder)
             dispatcher = JobDispatcher(
                 campaign, folder, metadata, pool, progress, with_experiments=with_experiments, bisections=bisections
             )

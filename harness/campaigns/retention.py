@@ -28,6 +28,7 @@ from splitbrain.harness.campaigns.output.failure_pages import list_example_runs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
 from splitbrain.harness.campaigns.recovery import try_read_stored_run
 from splitbrain.harness.campaigns.sightings import Target
+from splitbrain.harness.clusters.output_masking import mask_folder
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
@@ -36,6 +37,7 @@ from splitbrain.harness.run_dir import MIN_FREE_BYTES
 from splitbrain.harness.run_pruning import delete_node_files, prune_node_files
 from splitbrain.harness.util.files import lock_folder
 from splitbrain.harness.util.progress import ProgressReporter
+from splitbrain.harness.util.secrets.references import list_known_secrets
 from splitbrain.harness.util.text import format_count
 
 GIGABYTE = 10**9
@@ -75,10 +77,21 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
 
 def prune_unfinished_runs(night: Path, metadata: CampaignMetadata) -> None:
     """A run that was killed has not limited its nodes' files itself."""
-    for folder in _list_run_folders(night) if metadata.may_be_pruned else ():
-        if not (stored := try_read_stored_run(folder / "run.json")) or not stored.outcome:
-            with contextlib.suppress(OSError):
-                prune_node_files(folder, time.time)
+    mask_unfinished_runs(night)  # Pruning could cut a secret in two.
+    for folder in _list_unfinished_runs(night) if metadata.may_be_pruned else ():
+        with contextlib.suppress(OSError):
+            prune_node_files(folder, time.time)
+
+
+def mask_unfinished_runs(night: Path) -> None:
+    """The process that does this after a kill may have died too, or may be on another machine."""
+    for folder in _list_unfinished_runs(night) if list_known_secrets() else ():
+        mask_folder(folder)
+
+
+def _list_unfinished_runs(night: Path) -> list[Path]:
+    stored = {folder: try_read_stored_run(folder / "run.json") for folder in _list_run_folders(night)}
+    return [folder for folder, run in stored.items() if not run or not run.outcome]
 
 
 def make_room(results: Path, campaign: Campaign, known: Sequence[KnownFailure]) -> Iterator[str]:
@@ -90,6 +103,7 @@ def make_room(results: Path, campaign: Campaign, known: Sequence[KnownFailure]) 
     examples = {str(results / run) for run in list_example_runs(lives)}
     runs = _list_deletable_runs(results, campaign.name, known, examples)
     yield from _apply_retention(runs, campaign.keep)
+    runs = [run for run in runs if run.folder.exists()]
     last_failures = {run.failure_signature: run for run in runs if run.failure_signature is not None}.values()
     removed_bytes = []
     for run in sorted(runs, key=lambda run: (run.failure_signature is not None, not run.is_finished)):

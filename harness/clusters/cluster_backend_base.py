@@ -24,21 +24,25 @@ class ClusterBackend:
         starts_all_nodes_itself: True if `start_all_nodes` decides the order of the nodes' first start.
         network: Controls partitions and delays. If it is None, `no_network_reason` explains why.
         disks: Intercepts the nodes' file system calls. If that is impossible, `no_disks_reason` explains why.
+        host_ports: The adapter's. `RealCluster` sets them before `set_up_infrastructure`.
         key_prefix: Keeps the keys of this run apart from the data that the store already holds.
         starter: Starts the client processes.
         client_processes: Gives access to the adapter. `RealCluster` sets it once the client processes are running.
         tracer: Holds threads of the nodes. `RealCluster` sets it before `set_up_infrastructure`.
+        temporary_folders: The folders that the nodes share, by what messages call each.
         cleanup_stack: The steps that release the backend's resources, in reverse order, after all nodes have exited.
     """
 
     starts_nodes = True
     starts_all_nodes_itself = False
+    is_relayed = False
     network: Network | None = None
     no_network_reason: str | None = None
     disks: Disks | None = None
     no_disks_reason: str | None = None
     no_routes_reason: str | None = None  # see `FaultContext`
     key_prefix = ""
+    host_ports: tuple[int, ...] = ()
     starter: ProcessStarter
     client_processes: ClientProcesses
     tracer: Tracer
@@ -47,6 +51,7 @@ class ClusterBackend:
         self.run_id = secrets.token_hex(4)
         self.folder = run_folder.absolute()
         self.cleanup_stack: list[CleanupStep] = []
+        self.temporary_folders: dict[str, Path] = {}
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Creates the network and other resources that must exist before any node or client starts."""
@@ -98,6 +103,10 @@ class ClusterBackend:
     def list_caveats(self) -> list[str]:
         """Returns what the user must know about this cluster, whatever the outcome. Also works after the teardown."""
         return []
+
+    def find_shared_files(self) -> dict[str, str]:
+        """Returns, by node, a file that it has written although other programs or runs may use it too."""
+        return {}
 
     def restore_external_nodes(self) -> None:
         """Undoes all faults on nodes that run outside the harness. Raises `ClusterError` on failure.

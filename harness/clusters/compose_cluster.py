@@ -103,11 +103,6 @@ class ComposeBackend(DockerBackend):
         return [*super().list_caveats(), *describe_host_gateway_names(self._deployment)]
 
     def _describe_host_connections(self, endpoints: str) -> str:
-        if self._deployment.host_ports is None:
-            return (
-                f"{super()._describe_host_connections(endpoints)}. Compose(..., host_ports=[]) refuses such"
-                " connections, except to the ports that you list"
-            )
         return (
             f"connections of clients to {endpoints} were refused: that is this machine, outside the test. If a service"
             " advertises the address, publish its port with `ports`. For a helper of yours, add it to `host_ports`"

@@ -119,6 +119,7 @@ class DockerBackend(ClusterBackend):
             client_addresses = [self.address_of_host(FIRST_CLIENT_OCTET + index) for index in range(node_count)]
             self._take_control_of_bridge(client_addresses)
             self._temporary_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
+            self.temporary_folders = {"the shared volumes": self._temporary_folder}
             remove_folder = partial(shutil.rmtree, self._temporary_folder, ignore_errors=True)
             self.cleanup_stack.append(("removing the temporary files", remove_folder))
 
@@ -211,7 +212,7 @@ class DockerBackend(ClusterBackend):
         return (ROUTER_MODULE, str(routes_file), address if self.network else "", client_module)
 
     def _build_client_routes(self) -> ClientRoutes:
-        return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE))
+        return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE), host_ports=self.host_ports)
 
     def list_caveats(self) -> list[str]:
         if reason := self.no_routes_reason:
@@ -226,8 +227,8 @@ class DockerBackend(ClusterBackend):
 
     def _describe_host_connections(self, endpoints: str) -> str:
         return (
-            f"clients tried to connect to {endpoints} on this machine, outside the test. A server there got their"
-            " requests, and no faults"
+            f"connections of clients to {endpoints} were refused: that is this machine, outside the test. For a helper"
+            " of yours, add its port to the adapter's `host_ports`"
         )
 
     def teardown_steps(self) -> Iterator[CleanupStep]:

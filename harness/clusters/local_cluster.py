@@ -22,6 +22,8 @@ from splitbrain.harness.clusters.first_start import FirstStart
 from splitbrain.harness.clusters.orphans import reap_all_orphans
 from splitbrain.harness.clusters.process_node import ProcessNodeRuntime
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.clusters.shared_files import SharedFileMonitor
+from splitbrain.harness.clusters.temporary_folders import PrivateStarter, list_adapter_paths
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
@@ -48,6 +50,7 @@ class LocalBackend(ClusterBackend):
         needs_sync_tracking: bool,
         needs_delays: bool,
         nodes_may_drop_root: bool,
+        adapter_paths: Collection[Path] = (),
     ) -> None:
         super().__init__(run_folder)
         self._on_error = reports.report_error
@@ -57,6 +60,8 @@ class LocalBackend(ClusterBackend):
         self._needs_delays = needs_delays
         self._nodes_may_drop_root = nodes_may_drop_root
         self._temporary_data_root: Path | None = None
+        self._adapter_paths = adapter_paths
+        self._shared_files: SharedFileMonitor | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Starts the daemon that manages the network and, if any fault type needs it, the one that intercepts fsync.
@@ -64,6 +69,9 @@ class LocalBackend(ClusterBackend):
         Raises `ClusterError` if a daemon cannot be started.
         """
         self._ledger = ProcessLedger(self.run_id)
+        temporary_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
+        remove_folder = partial(shutil.rmtree, temporary_folder, ignore_errors=True)
+        self.cleanup_stack.append(("removing the temporary files", remove_folder))
         self.cleanup_stack.append(("removing the list of the run's processes", self._ledger.delete_file))
         try:
             with (self.folder / "network.log").open("ab") as daemon_log:
@@ -74,8 +82,16 @@ class LocalBackend(ClusterBackend):
                     self.cleanup_stack.append(("stopping the disk daemon", self.disks.close))
         except (HostError, OSError) as error:
             raise ClusterError(f"no network for local nodes can be set up: {error}") from error
-        self.starter = self._local_network
+        if isinstance(self._local_network, ProxyNetwork):
+            self._local_network.allow_host_ports(self.host_ports)
+        needed_paths = (self.folder, *self._adapter_paths)
+        self.starter = starter = PrivateStarter(self._local_network, temporary_folder, needed_paths)
+        self.temporary_folders = {"/tmp": temporary_folder}  # noqa: S108 - only a name
+        if not starter.is_isolated:
+            self._shared_files = SharedFileMonitor(needed_paths)
+            self.cleanup_stack.append(("stopping the monitor of shared files", self._shared_files.close))
         self.network = self._local_network.network
+        self.is_relayed = isinstance(self._local_network, ProxyNetwork)
 
     def _open_network(self, daemon_log: IO[bytes]) -> LocalNetwork:
         """Creates the cluster's network from network namespaces.
@@ -155,7 +171,13 @@ class LocalBackend(ClusterBackend):
         # Every node's IP address is created before any node starts, so a connection to a stopped peer fails at once.
         # If the peer's IP address did not exist yet, the connection would hang until its timeout.
         self._local_network.add_address(program.address)
-        return ProcessNodeRuntime(program, self._local_network, self._ledger, self.disks)
+        runtime = ProcessNodeRuntime(program, self.starter, self._ledger, self.disks)
+        if self._shared_files:
+            self._shared_files.watch(program.name, runtime.process_ids)
+        return runtime
+
+    def find_shared_files(self) -> dict[str, str]:
+        return self._shared_files.files if self._shared_files else {}
 
 
 def open_local_cluster(
@@ -185,6 +207,7 @@ def open_local_cluster(
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
         needs_delays=not {"delay", "request"}.isdisjoint(families),
         nodes_may_drop_root=_may_drop_root(adapter, node_ids),
+        adapter_paths=list_adapter_paths(adapter),
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)
 

@@ -6,6 +6,7 @@ supplies what differs between local, Docker and external clusters, and `nemesis.
 
 from __future__ import annotations
 
+import signal
 import threading
 import time
 from collections.abc import Collection, Iterator, Sequence
@@ -32,6 +33,7 @@ from splitbrain.harness.cluster import (
     UnsupportedFault,
 )
 from splitbrain.harness.clusters.assertion_collector import AssertionCollector
+from splitbrain.harness.clusters.budget import compute_budget
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
@@ -51,6 +53,7 @@ from splitbrain.harness.clusters.output_masking import mask_cluster_output
 from splitbrain.harness.clusters.port_monitor import PortMonitor
 from splitbrain.harness.clusters.request_kinds import has_changed_data, is_update
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
+from splitbrain.harness.clusters.watchdog import Watchdog
 from splitbrain.harness.clusters.worker_crashes import WorkerCrashMonitor
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.event_kinds import EventKind
@@ -73,6 +76,7 @@ from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crashes.exit_reader import attach_crash, read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
 from splitbrain.harness.nodes.output import STDOUT, CrashStart
+from splitbrain.harness.record.overruns import OverrunError
 from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.stacks.stack_file import WorkerCrash
 from splitbrain.harness.util.errors import DOES_NOT_START, HostError
@@ -147,12 +151,14 @@ class RealCluster:
         self._load_until_ns = self._idle_after_ns
         self._supervisor: NodeSupervisor | None = None
         self._worker_crashes: WorkerCrashMonitor | None = None
+        self._watchdog: Watchdog | None = None
         self._closed = threading.Event()
         self._node_starting = threading.Event()
         # The functions that stop the harness's background threads and processes. At shutdown they are called in reverse
         # order. The store's nodes are stopped separately.
         self._cleanup_stack: list[CleanupStep] = []
         self.tracer = backend.tracer = Tracer(backend.folder / "network.log", reports.report_error)
+        backend.host_ports = adapter.capabilities.host_ports
         self._starts_foreign_nodes = backend.starts_nodes and adapter.name != BUILTIN
         self._crash_stacks = CrashStacks(is_on_by_default=self._starts_foreign_nodes)
         self._assertions = AssertionCollector(reports.now, reports.report_error)
@@ -164,6 +170,8 @@ class RealCluster:
             with defer_interrupts():
                 was_io_uring_refused = backend.disks and backend.disks.collect_observations().io_uring_nodes
                 self.close()
+            if overrun_error := self.overrun_error:
+                raise overrun_error from None
             is_failed_start = isinstance(error, ClusterError | AdapterError) and not first_start.describe_crash()
             if is_failed_start and was_io_uring_refused:
                 hint = "the store asked for io_uring, which Splitbrain blocks in runs with disk faults"
@@ -191,6 +199,10 @@ class RealCluster:
             node.before_restart = self._report_cut_crash
         self._worker_crashes = WorkerCrashMonitor(self.nodes.values(), self._report_worker_crash)
         self._startup = NodeStartup(self.nodes, self.topology, self.adapter.capabilities, self.backend)
+        if self.backend.starts_nodes:
+            budget = compute_budget(self.backend.folder)
+            self._watchdog = Watchdog(self.nodes, self.backend.temporary_folders, budget, self._abort)
+            self._cleanup_stack.append(("stopping the watchdog", self._watchdog.close))
         first_start.arm_crash_trap(self.backend.disks)
         if self.backend.disks:
             self.backend.disks.expect_write_errors(first_start.is_write_fault_ahead)
@@ -218,6 +230,18 @@ class RealCluster:
             self.nodes, self.client_processes.list_pids(), self.now, self._report_resource_sample, self.cpu_waits.append
         )
         self._cleanup_stack.append(("stopping the resource monitor", resource_monitor.close))
+
+    @property
+    def overrun_error(self) -> OverrunError | None:
+        return self._watchdog.error if self._watchdog else None
+
+    def _abort(self, error: BaseException) -> None:
+        """Ends the nodes at once and for good, and the start or the loop that waits for them."""
+        self._reports.report_error(error)
+        for node in self.nodes.values():
+            node.terminate()
+            node.kill()
+            self._startup.record_unexpected_exit(node.name, -signal.SIGKILL)
 
     def _call_begin(self) -> None:
         started = time.monotonic()

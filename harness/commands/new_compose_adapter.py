@@ -150,8 +150,7 @@ def describe_compose_project(
     lines = [f"# {' '.join(message.split())}." for message in skipped]
     if all_one_shots:
         lines.append(f"# These services run once before the load, and are no nodes: {', '.join(all_one_shots)}.")
-    lines.append("# Published ports lead to the test's containers. Of this machine, clients reach only `host_ports`.")
-    lines += [f"compose = Compose({_join(arguments)}, host_ports=[])", ""]
+    lines += [f"compose = Compose({_join(arguments)})", ""]
     lines += _format_roles(roles)
     persistence_notes = list(_explain_persistence(roles))
     lines += [f"# {line}" for note in persistence_notes for line in textwrap.wrap(f"{note}.", COMMENT_WIDTH)]

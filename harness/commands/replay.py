@@ -15,9 +15,19 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.commands.run_options import SetOption, SkipAdapterCheckOption
+from splitbrain.harness.commands.run_options import (
+    OwnedHostsOption,
+    SetOption,
+    SkipAdapterCheckOption,
+)
 from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
-from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import (
+    JsonOption,
+    ResultsOption,
+    print_json,
+    print_plain,
+    split_comma_option,
+)
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.spec import parse_cluster_type
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
@@ -94,6 +104,7 @@ def replay_saved_run(
     build: Annotated[str, typer.Option(help="Test another build. Default: the run's own build.")] = "",
     options: SetOption = [],  # noqa: B006
     skip_adapter_check: SkipAdapterCheckOption = False,
+    i_own: OwnedHostsOption = "",
     out: ResultsOption = "results",
     world: Annotated[int, typer.Option(hidden=True, help="The simulator's salt for the first run of --times.")] = 0,
     json: JsonOption = False,
@@ -105,6 +116,8 @@ def replay_saved_run(
     source = change_store_settings(load_run_or_scenario_to_replay(Path(out), run), tuple(options))
     if skip_adapter_check:
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
+    if i_own and source.scenario.plan.at:
+        source = replace(source, scenario=replace_scenario_fields(source.scenario, i_own=split_comma_option(i_own)))
     plan = source.scenario.plan
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if budget_seconds:

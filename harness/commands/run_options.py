@@ -66,7 +66,7 @@ OwnedHostsOption = Annotated[
     str,
     typer.Option(
         metavar="HOST,...",
-        help="Repeat the hosts of --at to confirm that they are yours, because they will receive load and faults.",
+        help="Repeat the external cluster's hosts to confirm that they are yours: they will receive load and faults.",
     ),
 ]
 WorkloadOption = Annotated[

@@ -62,7 +62,7 @@ def list_service_specific_hosts_entries(
             yield from ((alias, addresses[instance]) for instance in deployment.instances_of(linked_service))
     for name, address in _parse_extra_hosts(service):
         # The name still has to resolve: a proxy such as nginx would not start otherwise.
-        is_refused = address == HOST_GATEWAY and deployment.host_ports == ()
+        is_refused = address == HOST_GATEWAY and not deployment.host_ports
         yield name, "127.0.0.1" if is_refused else address
 
 
@@ -76,9 +76,9 @@ def describe_host_gateway_names(deployment: Deployment) -> list[str]:
     ]
     if not users:
         return []
-    if deployment.host_ports == ():
+    if not deployment.host_ports:
         return [f"`{HOST_GATEWAY}` does not lead to this machine, since `host_ports` is empty: {', '.join(users)}"]
-    advice = "Compose(..., host_ports=[]) prevents that"
+    advice = "Without `host_ports`, they cannot"
     return [f"services can reach any server on this machine through `{HOST_GATEWAY}`: {', '.join(users)}. {advice}"]
 
 

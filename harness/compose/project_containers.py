@@ -31,8 +31,8 @@ class Deployment(msgspec.Struct, frozen=True):
     project: Project
     images: dict[str, ServiceImage]
     instances: tuple[Instance, ...]
-    host_ports: tuple[int, ...] | None = None
-    """The ports of this machine that the test may use, or None if the adapter does not say."""
+    host_ports: tuple[int, ...] = ()
+    """The ports of this machine that the test may use."""
 
     def service_of(self, instance: Instance) -> Service:
         return self.project.services[instance.service]

@@ -280,10 +280,14 @@ def _validate_external_cluster(plan: Plan) -> None:
             raise UsageError(f"clients do not use IPv6: give --at an IPv4 address or a host name, not {address!r}")
         if not re.fullmatch(r"[^:\s]+:\d{1,5}", address):
             raise UsageError(f"--at must list HOST:PORT of each node, not {address!r}")
-    hosts = {address.partition(":")[0] for address in plan.at}
-    if not hosts:
+    if not plan.at:
         raise UsageError("--cluster external needs --at HOST:PORT,..., the nodes that run there")
-    if unconfirmed_hosts := sorted(hosts - set(plan.i_own)):
+    require_consent(plan)
+
+
+def require_consent(plan: Plan) -> None:
+    """Raises `UsageError` unless the user has confirmed each host of an external cluster."""
+    if unconfirmed_hosts := sorted({address.partition(":")[0] for address in plan.at} - set(plan.i_own)):
         raise UsageError(
             f"load and faults go to {', '.join(unconfirmed_hosts)}:"
             f" if the machines are yours, say so with --i-own {','.join(unconfirmed_hosts)}"

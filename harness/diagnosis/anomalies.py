@@ -190,6 +190,10 @@ _OF_NODES = (
     AnomalyType("liveness/under-faults", "the store served hardly anything under its faults"),
     AnomalyType("liveness/failover", "an absent leader was not replaced"),
     AnomalyType("liveness/growth", "the nodes used more and more memory or disk space"),
+    AnomalyType("liveness/growth/memory", "a node took more and more memory, until the run was stopped"),
+    AnomalyType("liveness/growth/disk", "a node took more and more disk space, until the run was stopped"),
+    AnomalyType("liveness/growth/processes", "a node started more and more processes, until the run was stopped"),
+    AnomalyType("liveness/shared-files", "the responses were wrong, but a node had files of other programs or runs"),
     *(AnomalyType(f"liveness/{step}", shows_as=("liveness",)) for step in ("election", "commit", "converge")),
     AnomalyType(f"liveness/{lease.NEVER_EXPIRED}", "a key was still there long after its time was up"),
 )

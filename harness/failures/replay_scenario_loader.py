@@ -63,7 +63,9 @@ def load_run_or_scenario_to_replay(results_folder: Path, name_or_path: str) -> R
     """Loads a scenario file, or a run by its folder or name. Raises `UsageError` if it is missing or invalid."""
     source = _load_source(results_folder, name_or_path)
     # Releases up to 1.0.0 stored secrets, which must not spread to new runs.
-    scenario = msgspec.structs.replace(source.scenario, plan=hide_plan_secrets(source.scenario.plan))
+    plan = hide_plan_secrets(source.scenario.plan)
+    # A stored address may mean another machine here, so the consent of whoever made the run does not count.
+    scenario = msgspec.structs.replace(source.scenario, plan=msgspec.structs.replace(plan, i_own=()))
     if scenario.failure and not scenario.signature and source.run_folder and scenario.plan.cluster != "sim":
         scenario = msgspec.structs.replace(scenario, signature=_read_signature(source.run_folder))
     return msgspec.structs.replace(source, scenario=scenario)

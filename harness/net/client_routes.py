@@ -32,14 +32,14 @@ class ClientRoutes(msgspec.Struct, frozen=True):
     published_ports: tuple[PublishedPort, ...] = ()
     replaced_addresses: dict[str, str] = {}
     """Maps the fixed addresses of a Compose file, which the user's own containers may have, to those of the test."""
-    host_ports: tuple[int, ...] | None = None
-    """The ports to which host connections are allowed, or None for all."""
+    host_ports: tuple[int, ...] = ()
+    """The ports to which host connections are allowed."""
 
     def is_in_subnet(self, address: str) -> bool:
         return ip_address(address) in IPv4Network(self.subnet)
 
     def is_unexpected_host_connection(self, address: str, port: int) -> bool:
-        if port in (self.host_ports or ()):
+        if port in self.host_ports:
             return False
         if self.is_in_subnet(address):
             return ip_address(address) == IPv4Network(self.subnet)[GATEWAY_OCTET]

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
 from typing import IO, ClassVar
@@ -112,6 +112,14 @@ class NamespaceNetwork(LocalNetwork):
     def add_address(self, address: str) -> None:
         self.rpc.call_method("add_address", address)
 
+    def use_private_folders(self, folder: Path) -> None:
+        """Gives the processes `folder` as their /tmp, and a /dev/shm of their own. Raises `HostError`."""
+        self.rpc.call_method("use_private_folders", os.fsencode(folder))
+
+    def reveal(self, names: Collection[str]) -> None:
+        """Lets the processes see these entries of the machine's /tmp or /dev/shm."""
+        self.rpc.call_method("reveal", list(map(os.fsencode, names)))
+
     def close_unless_it_can_delay(self) -> None:
         """Raises `HostError` on a kernel such as that of WSL 2, where only relays can delay connections."""
         try:
@@ -132,3 +140,6 @@ class ProxyNetwork(LocalNetwork):
 
     daemon_name = "the proxy daemon"
     daemon_module = "splitbrain.harness.net.proxy.tcp_proxy_daemon"
+
+    def allow_host_ports(self, ports: Sequence[int]) -> None:
+        self.rpc.call_method("allow_host_ports", ports)

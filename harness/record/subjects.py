@@ -26,6 +26,7 @@ from splitbrain.harness.net.cut_meter import PeerTraffic
 from splitbrain.harness.nodes.assertions.records import Assertion, PropertyStates
 from splitbrain.harness.nodes.output import OutputSpan
 from splitbrain.harness.record.client_errors import FailedOperation
+from splitbrain.harness.record.overruns import Overrun
 from splitbrain.harness.util.units import SECOND
 
 
@@ -212,6 +213,8 @@ class Machine(msgspec.Struct):
     loads: list[tuple[int, float]] = []  # (time, runnable threads for each core): what release 1.3 stored instead
     was_disk_full: bool = False  # or nearly so, when the run ended
     shortages: list[tuple[int, Shortage]] = []  # with their times
+    overrun: Overrun | None = None
+    shared_files: dict[str, str] = {}  # by node; see `harness/clusters/shared_files.py`
 
 
 class Expectations(msgspec.Struct):

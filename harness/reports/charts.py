@@ -1,4 +1,4 @@
-"""Builds the Vega-Lite charts of a report: throughput and latency over time, with the faults as bands behind them.
+"""Builds the Vega-Lite charts of a report: throughput, latency, and the growth of nodes that exceeded their budget.
 
 A report embeds the Vega bundle from vl-convert-python, so that it opens without a network. page/run_report.js supplies
 the theme's colours and fonts, because only the browser knows whether the page is light or dark.
@@ -13,10 +13,12 @@ from importlib.metadata import version
 from random import Random
 from typing import Any, NamedTuple
 
+import msgspec
 import vl_convert
 
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.record.overruns import MEGABYTE, Overrun, Resource
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -62,15 +64,18 @@ def load_vega_bundle() -> str:
 
 
 def build_charts(run: RunFiles) -> dict[str, Any]:
-    """Returns the Vega-Lite specifications of the rate and latency charts, or {} if no operation completed."""
+    """Returns the Vega-Lite specifications by name. Those of rate and latency need a completed operation."""
+    overrun = msgspec.convert(run.metadata.get("overrun"), Overrun | None)
+    growth = {"growth": _combine_layers(_build_growth_layer(overrun))} if overrun else {}
     completed = [operation for operation in run.operations if operation.end_ns is not None]
     if not completed:
-        return {}
+        return growth
     run_seconds = run.end_ns / SECOND
     background = [_build_fault_layer(run, run_seconds)]
     if impossible := find_nonlinearizable_operation(run):
         background.append(_build_violation_layer(impossible, run_seconds))
     return {
+        **growth,
         "rate": _combine_layers(*background, _build_rate_layer(completed, run_seconds)),
         "latency": _combine_layers(*background, _build_latency_layer(completed, run_seconds)),
     }
@@ -117,6 +122,26 @@ def _build_fault_layer(run: RunFiles, run_seconds: float) -> _Layer:
     mark = {"type": "rect", "opacity": 0.3}
     return _build_time_series_layer(
         "faults", mark, rows, run_seconds, x2={"field": "until"}, color=colour, tooltip=tooltip
+    )
+
+
+def _build_growth_layer(overrun: Overrun) -> _Layer:
+    """Draws one line for each node."""
+    is_count, length_ns = overrun.resource is Resource.PROCESSES, overrun.history[0].before_ns
+    rows = [
+        {"t": (length_ns - usage.before_ns) / SECOND, "node": node, "used": amount / (1 if is_count else MEGABYTE)}
+        for usage in overrun.history
+        for node, amount in usage.amounts.items()
+    ]
+    title = "processes and threads" if is_count else f"{overrun.resource}, MB"
+    return _build_time_series_layer(
+        "growth",
+        {"type": "line", "point": True},
+        rows,
+        length_ns / SECOND,
+        y=_encode_number("used", title=title, axis=Y_AXIS_WIDTH_PX),
+        color=_encode_name("node", legend={"title": "nodes", "orient": "top"}),
+        tooltip=[_encode_name("node"), _encode_number("used", format=",.0f")],
     )
 
 

@@ -21,6 +21,7 @@ from splitbrain.harness.adapters.declarations.consistency_levels import get_requ
 from splitbrain.harness.analysis.consistency import list_model_guarantees
 from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
 from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
+from splitbrain.harness.clusters.budget import read_users_budget
 from splitbrain.harness.clusters.capacity_monitor import StoreFullError
 from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
 from splitbrain.harness.clusters.host_monitor import HostMonitor
@@ -36,6 +37,7 @@ from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import find_write_fault_ids, parse_fault_type_from_name
 from splitbrain.harness.holds.places import is_other_language
+from splitbrain.harness.record.overruns import OverrunError
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import MIN_STALL_NS
 from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
@@ -86,6 +88,7 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
     """
     plan = log.plan
     ensure_open_file_limit_suffices(plan)
+    read_users_budget()  # A wrong value is refused before anything starts.
     if adapter.failed_probe:
         _record_run_error(log, None, adapter.failed_probe)
         return None
@@ -209,6 +212,8 @@ def _record_run_error(log: RunLog, folder: Path | None, error: Exception) -> Non
         record_late_exits(log, folder, error.exits)
     elif isinstance(error, StoreFullError):
         record_full_store(log, error)
+    elif isinstance(error, OverrunError):
+        log.machine.overrun = error.overrun
     elif isinstance(error, ClusterError):
         log.add_infrastructure_error(str(error))
     elif isinstance(error, OSError):

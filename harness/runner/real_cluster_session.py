@@ -21,7 +21,6 @@ from splitbrain.harness.clusters.shared_folders import format_shared_folder_warn
 from splitbrain.harness.driver.follow_ups import FollowUps
 from splitbrain.harness.driver.loop import run_all_test_phases
 from splitbrain.harness.driver.loop_state import LoopState
-from splitbrain.harness.net.local_network import ProxyNetwork
 from splitbrain.harness.nodes.output import NodeOutput
 from splitbrain.harness.record.node_logs import record_log_positions, record_shutdown_output
 from splitbrain.harness.runner.cluster_session import SessionInputs
@@ -120,8 +119,7 @@ class RealClusterSession:
         if disks := self.cluster.backend.disks:
             self._log.faults.disks = disks.collect_observations()
         if partitions := self.cluster.context.optional_partitions:
-            is_relayed = isinstance(self.cluster.backend.starter, ProxyNetwork)
-            self._log.faults.peer_traffic = partitions.meter.summarize(is_relayed=is_relayed)
+            self._log.faults.peer_traffic = partitions.meter.summarize(is_relayed=self.cluster.backend.is_relayed)
 
     def record_state_after_shutdown(self) -> None:
         """Records the last crashes, the waits for a processor, the restarts, the holds and the cluster's caveats."""
@@ -129,6 +127,9 @@ class RealClusterSession:
         record_late_exits(self._log, self._folder, self.cluster.exit_events)
         self._record_cpu_waits()
         self._log.caveats += self.cluster.backend.list_caveats()
+        self._log.machine.shared_files = self.cluster.backend.find_shared_files()
+        if error := self.cluster.overrun_error:  # The loop may have ended first.
+            self._log.machine.overrun = error.overrun
         self._log.faults.places = self.cluster.context.place_coverage.copy_added_counts()
         self._log.nodes.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
 

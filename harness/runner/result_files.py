@@ -75,6 +75,7 @@ def write_results(
         "build": metadata["build"],
         "floors": analysis.criteria,
         "worst_stall_ms": log.machine.worst_stall_ns // MILLISECOND,
+        "overrun": log.machine.overrun,
     }
     del run_json["run"]  # Do not store the path of the run's folder, because users move and share these folders.
     try:
@@ -87,8 +88,6 @@ def write_results(
         result.reasons.append(f"the outcome could not be written: {error}")
         result.outcome = worst_outcome([result.outcome, Outcome.INFRASTRUCTURE])
         return result
-    if result.outcome == Outcome.PASS:
-        folder.delete_node_data()
     if not with_report:
         _prune_node_files(folder, analysis, progress)
         return result

@@ -20,10 +20,11 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.run_option_warnings import iter_run_option_warnings
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.output_masking import postpone_masking
+from splitbrain.harness.clusters.output_masking import mask_if_killed, postpone_masking
 from splitbrain.harness.config.load_variation import describe_varied_load
 from splitbrain.harness.config.plan import Plan, SearchChoices, Steering, hide_plan_secrets, make_plan
 from splitbrain.harness.config.plan_resolution import resolve_spec
+from splitbrain.harness.config.plan_validation import require_consent
 from splitbrain.harness.config.rerun_command import format_run_command, format_search_options
 from splitbrain.harness.config.spec import RunSpec
 from splitbrain.harness.diagnosis.failure import Failure
@@ -163,6 +164,7 @@ def run_scenario(
 
     If `search_history` is given, this run is added to it.
     """
+    require_consent(scenario.plan)
     scenario = unroll_rounds(scenario)
     if adapter is None:
         adapter = prepare_plan_adapter(scenario.plan, scenario.conditions, progress)
@@ -185,8 +187,8 @@ def run_scenario(
     folder.write_json("run.json", {**metadata, "phase": "started"})
 
     crash_points = CoverageRecord()
-    has_adapter_passed_check = not log.findings and not log.nodes.startup_failure
-    with postpone_masking() as masked_data_files:
+    has_adapter_passed_check = not (log.findings or log.nodes.startup_failure or log.machine.overrun)
+    with mask_if_killed(folder.path), postpone_masking() as masked_data_files:
         if has_adapter_passed_check:
             crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
         folder.write_json("run.json", {**metadata, "phase": "ran"})
@@ -194,6 +196,8 @@ def run_scenario(
 
         load_history_into_run_log(folder.path, log)
         analysis = analyze_run(log, progress.print_message)
+        if analysis.outcome == Outcome.PASS:
+            folder.delete_node_data()
     mask_analysis(analysis, masked_data_files)
     if analysis.findings_of_checks(Check.INTERRUPTED):
         # The user pressed Ctrl-C during the analysis, so a violation may have gone unnoticed. Mark the run as

@@ -43,6 +43,7 @@ SUPERUSER = "postgres"
 #
 # The ordinary slots really do run out. If no synchronous standby responds, each commit blocks and keeps its slot, even
 # after the client has given up.
+EXTERNAL_SCHEMA = "splitbrain"
 CLIENT_USER = "client"
 # Reserve many connections for superusers. Even a client that is about to be rejected briefly occupies a connection
 # slot, so clients could exhaust a small reserve.
@@ -149,13 +150,17 @@ class Patroni(OptionalVariedSql):
         """Creates the clients' user and tables, and waits until all replicas are streaming from the primary."""
         administrator = copy.copy(self)
         administrator.database_user = SUPERUSER
+        is_external = is_external_cluster(self.settings)
         with administrator.connect(nodes[0], nodes) as client:
-            if not client.execute(f"select from pg_roles where rolname = '{CLIENT_USER}'").fetchall():
-                client.execute(f"create user {CLIENT_USER}")
+            if is_external:
+                client.execute(f"create schema if not exists {EXTERNAL_SCHEMA}")
             client.execute("create table if not exists registers (key text primary key, value text)")
             client.execute("create table if not exists lists (key text primary key, elements text[])")
-            client.execute(f"grant all on registers, lists to {CLIENT_USER}")
-            client.execute(f"grant create on schema public to {CLIENT_USER}")  # A subclass may add tables.
+            if not is_external:
+                if not client.execute(f"select from pg_roles where rolname = '{CLIENT_USER}'").fetchall():
+                    client.execute(f"create user {CLIENT_USER}")
+                client.execute(f"grant all on registers, lists to {CLIENT_USER}")
+                client.execute(f"grant create on schema public to {CLIENT_USER}")  # A subclass may add tables.
             if self.varied_sql:
                 with self.connect(nodes[0], nodes) as owner:
                     self.varied_sql.create_tables(PsycopgSession(owner, self.sql_level))
@@ -166,16 +171,19 @@ class Patroni(OptionalVariedSql):
     def connect(self, node: Node, nodes: Sequence[Node]) -> Connection[Any]:
         """Connects to the primary, by trying the nodes in turn until one accepts writes. `node` is tried first."""
         candidates = [node, *(other for other in nodes if other.address != node.address)]
+        # An external cluster gets no account of ours, and its own tables must not be taken for the test's.
+        is_external = is_external_cluster(self.settings)
         parameters = {
+            "options": f"-c search_path={EXTERNAL_SCHEMA},public" if is_external else None,
             "host": ",".join(candidate.host for candidate in candidates),
             "port": ",".join(str(candidate.port) for candidate in candidates),
-            "user": self.database_user,
+            "user": SUPERUSER if is_external and self.database_user == CLIENT_USER else self.database_user,
             "dbname": "postgres",
             "connect_timeout": 2,
         }
         client = psycopg.connect(**parameters, target_session_attrs="read-write", autocommit=True)
         client.isolation_level = IsolationLevel.REPEATABLE_READ  # The level applies only to explicit transactions.
-        if is_external_cluster(self.settings):
+        if is_external:
             client.prepare_threshold = sys.maxsize  # Prepared statements outlive their transaction.
         elif self.varied_sql:
             client.execute(f"set {LOCK_TIMEOUT}; set {NO_JIT}")

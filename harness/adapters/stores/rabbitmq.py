@@ -79,7 +79,7 @@ class RabbitMQ(System, SupportsWorkQueue):
     def environment(self, node: Node) -> Mapping[str, str]:
         return {
             "HOME": str(node.data),
-            "RABBITMQ_ERLANG_COOKIE": "splitbrain",
+            "RABBITMQ_ERLANG_COOKIE": f"cookie{self.settings.get('run')}",  # random, and the same for all nodes
             "RABBITMQ_NODENAME": erlang_node_name(node),
             "RABBITMQ_USE_LONGNAME": "true",
             "RABBITMQ_NODE_IP_ADDRESS": node.host,

@@ -1,7 +1,7 @@
 """Blames the machine for a finding, but only for a shortage that this run has suffered, and that fits the finding.
 
 Words in a node's log are no evidence: they may come from an injected fault, or from a limit of the node's own. No
-shortage justifies a wrong result, and replicas that differ are one.
+shortage justifies a wrong result, and replicas that differ are one. But data from outside the run can explain one.
 
 A campaign tolerates a few infrastructure errors, so a crash that is wrongly blamed on the machine can pass unseen. But
 without these rules, a node that the OOM killer has ended would count against the store.
@@ -13,6 +13,7 @@ without these rules, a node that the OOM killer has ended would count against th
 | a kill by the OOM killer | an exit by SIGKILL within 5 s, of a node without a memory limit | infrastructure |
 | low memory on the whole machine | a crash within 5 s that names a lack of memory | unexplained |
 | a stall or a full disk, if the cluster did not come up | an unexplained failure | infrastructure |
+| no private /tmp, where a node wrote among files from before the run | a wrong result | unexplained |
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import signal
 
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.overruns import GROWTH_RULE
 from splitbrain.harness.diagnosis.anomalies import LAG
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.lowered import Level, Lowered
@@ -36,12 +38,16 @@ CRASH_CHECKS = frozenset({Check.EXIT, Check.LOG, Check.ASSERTION})
 FULL_DISK = "the disk with the results is nearly full: free some space or choose another place with --out"
 OOM_KILL = "the kernel killed a process for lack of memory: free some, or use fewer --nodes"
 LOW_MEMORY = "this machine had almost no memory left: free some, or use fewer --nodes"
+SHARED_FILES_RULE = "shared-files"
 STALL = "this machine stalled while the cluster was starting"
 
 
 def blame_machine(log: RunLog, finding: Finding) -> tuple[Finding, Lowered | None]:
     """Returns the finding, or what it is lowered to."""
-    if not finding.is_failure or not (shortage := _find_shortage(log, finding)):
+    if finding.is_violation and finding.check in {Check.HISTORY, Check.REPLICAS} and log.machine.shared_files:
+        return _blame_shared_files(log, finding)
+    has_caused_it = finding.check == Check.LIVENESS and finding.rule.startswith(f"{GROWTH_RULE}/")
+    if not finding.is_failure or has_caused_it or not (shortage := _find_shortage(log, finding)):
         return finding, None
     level, rule, cause = shortage
     if level is Level.SHORTFALL:
@@ -54,6 +60,14 @@ def blame_machine(log: RunLog, finding: Finding) -> tuple[Finding, Lowered | Non
     else:
         return finding, None
     return lowered, Lowered.of(finding, level, rule, cause)
+
+
+def _blame_shared_files(log: RunLog, finding: Finding) -> tuple[Finding, Lowered]:
+    node, path = min(log.machine.shared_files.items())
+    cause = f"{node} wrote to {path}, which other programs and runs share here: keep its files in node.data"
+    evidence = f"{finding.rule or 'replicas that differ'} was seen, but is no violation, since {cause}"
+    lowered = Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, SHARED_FILES_RULE, node=node, evidence=evidence)
+    return lowered, Lowered.of(finding, Level.UNEXPLAINED, SHARED_FILES_RULE, cause)
 
 
 def _find_shortage(log: RunLog, finding: Finding) -> tuple[Level, str, str] | None:

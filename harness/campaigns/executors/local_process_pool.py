@@ -15,6 +15,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Hashable
+from functools import partial
 from multiprocessing import connection, get_context
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -32,6 +33,7 @@ from splitbrain.harness.campaigns.jobs import (
     run_job,
     summarize_run_for_campaign,
 )
+from splitbrain.harness.clusters.budget import SHARE
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
@@ -133,12 +135,24 @@ class LocalProcessPool(WorkerPool):
         memory_bytes = MEMORY_MARGIN * sum(each.memory_bytes for each in known)
         return all(usages) and cores <= self._cores + OVERCOMMIT_CORES and memory_bytes <= self._memory_bytes
 
+    def _count_parallel_jobs(self, job: Job) -> int:
+        """Returns among how many jobs this one must expect to share the machine."""
+        if self._max_jobs or not (usage := self._find_usage(job)):
+            return self._max_jobs or len(self._workers) + 1
+        by_cores = (self._cores + OVERCOMMIT_CORES) / max(usage.cores, MIN_CORES_PER_JOB)
+        return max(1, int(min(by_cores, self._memory_bytes / (MEMORY_MARGIN * max(1, usage.memory_bytes)))))
+
+    def _run_job_with_share(self, jobs: int, job: Job) -> JobResult:
+        SHARE.jobs, SHARE.memory_bytes = jobs, self._memory_bytes
+        return self._job_runner(job)
+
     def submit_job(self, job: Job) -> None:
         # Forking is faster than starting a new interpreter, which would have to import everything again. It is safe
         # here, because this process has only one thread.
         context = get_context("fork")
         read_end, write_end = context.Pipe(duplex=False)
-        process = context.Process(target=_run_job_in_child, args=(job, self._job_runner, write_end, os.getpid()))
+        runner = partial(self._run_job_with_share, self._count_parallel_jobs(job))
+        process = context.Process(target=_run_job_in_child, args=(job, runner, write_end, os.getpid()))
         process.start()
         write_end.close()
         assert process.pid

@@ -22,6 +22,7 @@ import msgspec
 
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.net.netns.interfaces import NetworkInterfaces
+from splitbrain.harness.net.netns.private_mounts import PrivateMounts
 from splitbrain.harness.net.netns.unshare import enter_new_namespaces
 from splitbrain.harness.process.forked_child import (
     enter_netns_and_chdir,
@@ -63,17 +64,20 @@ class NamespaceDaemon(ReapingRpcServer):
         self._interfaces.add_bridge(BRIDGE_NAME)
         self._network = BridgeNetwork("splitbrain", BRIDGE_NAME, ())
         self._netns_paths_by_address: dict[str, str] = {}
+        self._mounts = PrivateMounts()
         self.send_reply(RpcReply(STATUS_REPLY_ID, (self._network.mechanism, SUBNET_PREFIX)))
 
     def handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
         """Handles one call from the harness.
 
-        `start_program` and `add_address` run in order in the main thread. Any other call gets a thread of its own.
+        The calls that prepare and start programs run in order in the main thread. Any other gets a thread of its own.
         """
         if call.method == "start_program":
             return self._start_program(call, fds)
         if call.method == "add_address":
             return self._ensure_netns(*call.arguments)
+        if call.method in {"use_private_folders", "reveal"}:
+            return getattr(self._mounts, call.method)(*call.arguments)
         handler = partial(getattr(self._network, call.method), *call.arguments)
         return serve_rpc_call_in_thread(call.call_id, handler, self.send_reply)
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import errno
 import os
-import re
 import runpy
 import select
 import socket
@@ -26,27 +25,16 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.net.client_routes import ClientRoutes, Endpoint
-from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT, ConnectCall, ConnectListener
+from splitbrain.harness.net.proxy.connect_intercept import (
+    IP_BIND_ADDRESS_NO_PORT,
+    ConnectCall,
+    ConnectListener,
+    duplicate_intercepted_socket,
+)
 from splitbrain.harness.net.proxy.launcher import MAX_STATUS_BYTES, fork_with_intercepted_connects
-from splitbrain.harness.process.pidfd import copy_descriptor, open_pidfd
 
 STDIN_FILENO = 0
 STDOUT_FILENO = 1
-
-
-def duplicate_intercepted_socket(connect: ConnectCall) -> socket.socket:
-    """Returns a duplicate of the socket that another process has passed to connect().
-
-    Raises `OSError` if the kernel refuses.
-    """
-    thread_status = Path(f"/proc/{connect.call.thread_id}/status").read_text(encoding="utf-8")
-    pid_match = re.search(r"^Tgid:\s*(\d+)", thread_status, re.MULTILINE)
-    assert pid_match is not None, "the status of every thread has a Tgid line"
-    pidfd = open_pidfd(int(pid_match[1]))
-    try:
-        return socket.socket(fileno=copy_descriptor(pidfd, connect.call.arguments[0]))
-    finally:
-        os.close(pidfd)
 
 
 def _format_for_socket(caller_socket: socket.socket, ipv4_address: str) -> str:
@@ -97,9 +85,8 @@ class ClientRouter:
             if (address, port) not in self._recorded:
                 routes.record_host_connection(address, port)
                 self._recorded.add((address, port))
-            if routes.host_ports is not None:
-                self._listener.fail_call(connect.call, errno.ECONNREFUSED)
-                return
+            self._listener.fail_call(connect.call, errno.ECONNREFUSED)
+            return
         if self._source_address and routes.is_in_subnet(address):
             with duplicate_intercepted_socket(connect) as caller_socket:
                 self._bind_to_source(caller_socket)

@@ -14,14 +14,18 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import socket
 import sys
+from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.process.pidfd import copy_descriptor, open_pidfd
 from splitbrain.harness.process.seccomp import InterceptedSyscalls, SeccompListener, SystemCall
 
 CONNECT_SYSCALLS: InterceptedSyscalls = {"connect": None}
+CONNECT_AND_BIND_SYSCALLS: InterceptedSyscalls = {"connect": None, "bind": None}
 
 # A socket option from linux/in.h that keeps local ports from running out. Normally, binding a socket to a source
 # address reserves a port for that socket alone. With this option, connect() picks the port later, and can use the same
@@ -39,13 +43,15 @@ IPV4_MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 
 
 class ConnectCall(msgspec.Struct, frozen=True):
-    """Describes an intercepted connect() call. The address is None unless the call is for TCP over IPv4."""
+    """Describes an intercepted connect() for TCP, or bind() for TCP or UDP. Other calls have no address."""
 
     call: SystemCall
     address: str | None = None
     port: int = 0
     ipv6_address: str | None = None
-    """The target of a call for TCP over IPv6."""
+    """Takes the place of `address` for IPv6."""
+    has_ipv6_socket: bool = False
+    is_udp: bool = False
 
 
 class ConnectListener(SeccompListener):
@@ -65,7 +71,11 @@ class ConnectListener(SeccompListener):
             with self.open_caller_memory(call, os.O_RDWR) as memory_fd:
                 sockaddr = os.pread(memory_fd, min(sockaddr_bytes, SOCKADDR_IN6_BYTES), sockaddr_pointer)
             address = _parse_address(sockaddr)
-            if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
+            if address is None:
+                return ConnectCall(call)
+            protocol = os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname")
+            is_udp = b"UDP" in protocol and call.name == "bind"
+            if b"TCP" not in protocol and not is_udp:
                 return ConnectCall(call)
         except PermissionError:
             # We may not access the calling process's memory, so this connect() cannot be redirected to the proxy. That
@@ -80,19 +90,41 @@ class ConnectListener(SeccompListener):
             return ConnectCall(call)
         port = int.from_bytes(sockaddr[SIN_PORT_FIELD], "big")
         if ":" in address:
-            return ConnectCall(call, port=port, ipv6_address=address)
-        return ConnectCall(call, address, port)
+            return ConnectCall(call, port=port, ipv6_address=address, has_ipv6_socket=True, is_udp=is_udp)
+        has_ipv6_socket = int.from_bytes(sockaddr[SA_FAMILY_FIELD], sys.byteorder) == socket.AF_INET6
+        return ConnectCall(call, address, port, has_ipv6_socket=has_ipv6_socket, is_udp=is_udp)
 
     def finish_connect(self, connect: ConnectCall, error_number: int) -> None:
         """Makes a connect() return the result of one that was made in its place: an errno(3) value, or 0."""
         self._send_response(connect.call, -error_number, 0)
 
-    def redirect_to_port(self, connect: ConnectCall, port: int) -> None:
-        """Lets an intercepted connect() proceed, after changing its target port in the calling process's memory."""
+    def redirect(self, connect: ConnectCall, address: str, port: int) -> None:
+        """Lets an intercepted call proceed, after changing its address and port in the calling process's memory."""
         _, sockaddr_pointer, *_ = connect.call.arguments
+        if connect.has_ipv6_socket:
+            field = SIN6_ADDR_FIELD
+            packed = socket.inet_pton(socket.AF_INET6, address if ":" in address else f"::ffff:{address}")
+        else:
+            field, packed = SIN_ADDR_FIELD, socket.inet_aton(address)
         with contextlib.suppress(ProcessLookupError), self.open_caller_memory(connect.call, os.O_RDWR) as memory_fd:
+            os.pwrite(memory_fd, packed, sockaddr_pointer + field.start)
             os.pwrite(memory_fd, port.to_bytes(2, "big"), sockaddr_pointer + SIN_PORT_FIELD.start)
         self.continue_call(connect.call)
+
+
+def duplicate_intercepted_socket(connect: ConnectCall) -> socket.socket:
+    """Returns a duplicate of the socket that another process has passed to its call.
+
+    Raises `OSError` if the kernel refuses.
+    """
+    thread_status = Path(f"/proc/{connect.call.thread_id}/status").read_text(encoding="utf-8")
+    pid_match = re.search(r"^Tgid:\s*(\d+)", thread_status, re.MULTILINE)
+    assert pid_match is not None, "the status of every thread has a Tgid line"
+    pidfd = open_pidfd(int(pid_match[1]))
+    try:
+        return socket.socket(fileno=copy_descriptor(pidfd, connect.call.arguments[0]))
+    finally:
+        os.close(pidfd)
 
 
 def _parse_address(sockaddr: bytes) -> str | None:

@@ -18,13 +18,15 @@ from splitbrain.harness.net.proxy.connect_intercept import CONNECT_SYSCALLS
 from splitbrain.harness.process.node_init_process import EXIT_NOT_STARTED, kill_remaining_children
 from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.process.rpc_server import format_os_error
-from splitbrain.harness.process.seccomp import intercept_syscalls
+from splitbrain.harness.process.seccomp import InterceptedSyscalls, intercept_syscalls
 from splitbrain.harness.process.seccomp_launcher import restore_default_signal_handlers
 
 MAX_STATUS_BYTES = 4096
 
 
-def fork_with_intercepted_connects(child_main: Callable[[], None]) -> tuple[int, socket.socket]:
+def fork_with_intercepted_connects(
+    child_main: Callable[[], None], syscalls: InterceptedSyscalls = CONNECT_SYSCALLS
+) -> tuple[int, socket.socket]:
     """Runs `child_main` in a child process whose connect() calls are intercepted. Returns its pid and a socket.
 
     The parent receives the following on that socket:
@@ -45,7 +47,7 @@ def fork_with_intercepted_connects(child_main: Callable[[], None]) -> tuple[int,
     try:
         die_with_parent(parent_pid)
         os.setsid()
-        listener_fd = intercept_syscalls(CONNECT_SYSCALLS)
+        listener_fd = intercept_syscalls(syscalls)
         socket.send_fds(child_socket, [b"listener"], [listener_fd])
         os.close(listener_fd)
         child_main()

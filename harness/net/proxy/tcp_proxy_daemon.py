@@ -15,7 +15,8 @@ from functools import partial
 from typing import Any
 
 from splitbrain.harness.net.network_fault_interface import FIRST_NODE_OCTET, AddressPair
-from splitbrain.harness.net.proxy.connect_intercept import ConnectCall, ConnectListener
+from splitbrain.harness.net.proxy.confinement import Confinement
+from splitbrain.harness.net.proxy.connect_intercept import CONNECT_AND_BIND_SYSCALLS, ConnectCall, ConnectListener
 from splitbrain.harness.net.proxy.forwarding import ProxyLink
 from splitbrain.harness.net.proxy.latency import measure_link_latencies
 from splitbrain.harness.net.proxy.launcher import (
@@ -77,6 +78,7 @@ class ProxyDaemon(ReapingRpcServer):
         super().__init__(control_socket)
         self._relays = RelayNetwork(self.loop)
         self._subnet_prefix = subnet_prefix
+        self._confinement = Confinement(subnet_prefix)
         self._open_file_limits = open_file_limits
         # This set holds the IP addresses of the nodes and clients that have been started. Only links between these
         # addresses are probed, because no process uses the other links.
@@ -100,6 +102,9 @@ class ProxyDaemon(ReapingRpcServer):
         match call.method:
             case "start_program":
                 self._start_program(call, fds)
+            case "allow_host_ports":
+                (self._confinement.host_ports,) = call.arguments
+                return None
             case "probe_reachability":
                 (pairs,) = call.arguments
                 self._probe_reachability(pairs, send_result)
@@ -147,7 +152,7 @@ class ProxyDaemon(ReapingRpcServer):
         `on_started(pid, error)` is called later, when `child_main` has executed a program, returned or failed. `error`
         is a message if it failed, and None otherwise.
         """
-        pid, status_socket = fork_with_intercepted_connects(child_main)
+        pid, status_socket = fork_with_intercepted_connects(child_main, CONNECT_AND_BIND_SYSCALLS)
         self._existing_addresses.add(address)
 
         def read_child_status() -> None:
@@ -175,20 +180,22 @@ class ProxyDaemon(ReapingRpcServer):
             self.send_reply(RpcReply(STATUS_REPLY_ID, error=f"{message} {format_os_error(error)}"))
         else:
             if connect:
-                self._route_connect(source, listener, connect)
+                self._route_call(source, listener, connect)
 
-    def _route_connect(self, source: str, listener: ConnectListener, connect: ConnectCall) -> None:
-        """Redirects a connect() to a relay if its target is another node or client. Other calls proceed unchanged."""
-        target = connect.address
-        if target is None or target == source or not target.startswith(f"{self._subnet_prefix}."):
-            listener.continue_call(connect.call)
-            return
+    def _route_call(self, source: str, listener: ConnectListener, connect: ConnectCall) -> None:
+        """Keeps a call within the test, and redirects a connect() to a relay if it goes to another node or client."""
+        is_bind = connect.call.name == "bind"
         try:
-            relay_port = self._relays.prepare_relay_port(source, target, connect.port)
+            endpoint = (self._confinement.place_bind if is_bind else self._confinement.place_connect)(source, connect)
+            if endpoint and not is_bind and endpoint[0] != source:
+                endpoint = endpoint[0], self._relays.prepare_relay_port(source, *endpoint)
         except OSError as error:
             listener.fail_call(connect.call, error.errno or errno.ECONNREFUSED)
-        else:
-            listener.redirect_to_port(connect, relay_port)
+            return
+        if endpoint in {None, (connect.address, connect.port)}:
+            listener.continue_call(connect.call)
+        elif endpoint:
+            listener.redirect(connect, *endpoint)
 
     def _redirect_test_connection(self) -> None:
         """Makes one connection through a relay. Raises `OSError` if that does not work on this machine."""

@@ -84,7 +84,7 @@
     // Drawing has moved the section that the URL points to, so the page must scroll there again.
     if (/^#\w+$/.test(location.hash)) document.getElementById(location.hash.slice(1))?.scrollIntoView();
     await new Promise((resolve) => { setTimeout(resolve); });
-    await startCharts().catch((error) => showDrawingError(document.getElementById("chart-rate"), "The charts", error));
+    await startCharts().catch((error) => showDrawingError(document.querySelector(".chart"), "The charts", error));
     document.documentElement.dataset.drawn = "yes";
   }
 

@@ -111,9 +111,10 @@ def test_replicas_share_a_range_of_published_ports() -> None:
 
 
 @pytest.mark.parametrize(
-    "host_ports, address, warning", [(None, "host-gateway", "can reach any server"), ((), "127.0.0.1", "does not lead")]
+    "host_ports, address, warning",
+    [((80,), "host-gateway", "can reach any server"), ((), "127.0.0.1", "does not lead")],
 )
-def test_name_for_the_host_is_refused_or_reported(host_ports: tuple[()] | None, address: str, warning: str) -> None:
+def test_name_for_the_host_is_refused_or_reported(host_ports: tuple[int, ...], address: str, warning: str) -> None:
     deployment = make_deployment({"app": {"extra_hosts": ["outside=host-gateway"]}})
     deployment = msgspec.structs.replace(deployment, host_ports=host_ports)
     options = make_translator(deployment).build_options(deployment.instances[0], [])

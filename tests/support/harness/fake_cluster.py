@@ -51,6 +51,7 @@ class FakeCluster:
         self.node_exits_under = ""  # n2 exits shortly after the first fault of this type starts.
         self.exit_events: list[NodeEvent] = []
         self.cpu_waits = []
+        self.overrun_error = None
         self.exit_fields: dict[str, Any] = {}  # These fields are added to the `process-exited` event.
         self.interrupt_at_ns: int | None = None
         # A whole run also uses these parts of `RealCluster`. The fake nodes have no logs and no local data to compare.
@@ -58,7 +59,7 @@ class FakeCluster:
         self.context = SimpleNamespace(
             admin=SimpleNamespace(has_local_state=False), place_coverage=PlaceCoverage(), optional_partitions=None
         )
-        self.backend = SimpleNamespace(list_caveats=list, disks=None)
+        self.backend = SimpleNamespace(list_caveats=list, find_shared_files=dict, disks=None)
         self._clock = 0
         self._state: dict[str, Any] = {}
         self._events: list[tuple[int, int, ClusterReport]] = []

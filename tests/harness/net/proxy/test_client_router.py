@@ -193,15 +193,13 @@ def test_published_port_leads_to_the_container(tmp_path: Path, outside: list[soc
     assert routes.read_host_connections() == []
 
 
-@pytest.mark.parametrize(
-    "policy, is_reached, is_recorded", [("warn", True, True), ("refuse", False, True), ("allow", True, False)]
-)
+@pytest.mark.parametrize("policy, is_reached, is_recorded", [("refuse", False, True), ("allow", True, False)])
 def test_other_host_connections_follow_host_ports(
     tmp_path: Path, outside: list[socket.socket], policy: str, *, is_reached: bool, is_recorded: bool
 ) -> None:
     (tmp_path / "client.py").write_text(CLIENT_OF_LOCALHOST)
     port = outside[0].getsockname()[1]
-    host_ports = {"warn": None, "refuse": (), "allow": (port,)}[policy]
+    host_ports = {"refuse": (), "allow": (port,)}[policy]
     routes = ClientRoutes(CONTAINER_SUBNET, str(tmp_path / "log"), host_ports=host_ports)
     assert run_with_routes(tmp_path, routes, port).returncode == 0
     assert has_connection(outside) == is_reached

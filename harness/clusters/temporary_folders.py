@@ -1,0 +1,120 @@
+"""Starts the local nodes and clients of a run with temporary folders of their own.
+
+With namespaces, they get a new /tmp and /dev/shm. But people keep builds and adapters there. So an entry of the real
+folder stays visible if it holds the adapter, Splitbrain or the results, or if a command, a variable or a setting names
+a file in it, or a folder with programs. A named folder without programs is taken for data, and so is hidden.
+
+Without namespaces, only TMPDIR is private, and `shared_files.py` looks for nodes that ignore it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import sys
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.cache_directory import cache_folder
+from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork
+from splitbrain.harness.net.netns.private_mounts import SHARED_FOLDERS, TMP
+from splitbrain.harness.net.network_fault_interface import ProcessHandle
+from splitbrain.harness.process.ledger import TEMP_FOLDER_PREFIX
+from splitbrain.harness.util.errors import HostError
+
+ABSOLUTE_PATH = re.compile(r"(?<![\w./])/[^\s:=,;'\"*]+")
+PROGRAM_SUFFIXES = frozenset({".beam", ".class", ".dll", ".jar", ".js", ".py", ".rb", ".so"})
+MAX_INSPECTED_FILES = 500
+
+
+class PrivateStarter:
+    """Implements `ProcessStarter`."""
+
+    def __init__(self, network: LocalNetwork, folder: Path, needed_paths: Collection[Path]) -> None:
+        self._network, self._folder = network, folder
+        self._mounts: NamespaceNetwork | None = None
+        self._seen_texts: set[str] = set()
+        self._revealed: set[Path] = set()
+        self._lock = threading.Lock()
+        folder.chmod(0o711)
+        self._private_folder = folder / "tmp"
+        self._private_folder.mkdir()
+        self._private_folder.chmod(0o1777)
+        # An adapter in /tmp itself may need anything beside it.
+        if isinstance(network, NamespaceNetwork) and set(SHARED_FOLDERS).isdisjoint(map(Path.resolve, needed_paths)):
+            with suppress(HostError):
+                network.use_private_folders(self._private_folder)
+                self._mounts = network
+        own_paths = (PROJECT_ROOT, Path(sys.executable), Path(sys.base_prefix), cache_folder(), Path.cwd())
+        self._reveal([*needed_paths, *own_paths, *(Path(each) for each in sys.path if each)])
+
+    @property
+    def is_isolated(self) -> bool:
+        return self._mounts is not None
+
+    def start(
+        self,
+        address: str,
+        command: Sequence[str],
+        environment: Mapping[str, str],
+        folder: Path,
+        streams: tuple[int, int, int],
+    ) -> ProcessHandle:
+        if environment.get("TMPDIR") == os.environ.get("TMPDIR"):  # Otherwise the adapter has chosen it.
+            environment = {**environment, "TMPDIR": str(TMP if self._mounts else self._private_folder)}
+        with self._lock:
+            texts = {*command, *environment.values()} - self._seen_texts
+            self._seen_texts |= texts
+            self._reveal([folder, *find_named_paths(texts)])
+        return self._network.start(address, command, environment, folder, streams)
+
+    def _reveal(self, paths: Iterable[Path]) -> None:
+        if self._mounts and (entries := find_entries(paths) - self._revealed):
+            self._revealed |= entries
+            self._mounts.reveal([str(entry) for entry in entries if os.path.lexists(entry)])
+
+
+def list_adapter_paths(adapter: PreparedAdapter) -> list[Path]:
+    paths = []
+    for choice in (each.choice for each in (adapter, adapter.other_build) if each):
+        paths += [Path(choice.file).parent, *map(Path, filter(None, (choice.source, choice.libraries)))]
+        paths += find_named_paths([choice.build, *_list_strings(choice.settings)])
+    return paths
+
+
+def _list_strings(data: object) -> Iterator[str]:
+    if isinstance(data, str):
+        yield data
+    elif isinstance(data, Mapping | list | tuple):
+        for each in data.values() if isinstance(data, Mapping) else data:
+            yield from _list_strings(each)
+
+
+def find_entries(paths: Iterable[Path]) -> set[Path]:
+    """Returns the entries of /tmp and /dev/shm that hold these paths, or the targets of their links."""
+    spellings = {Path(each) for path in paths for each in (os.path.normpath(path), os.path.realpath(path))}
+    return {each for path in spellings for each in (path, *path.parents) if each.parent in SHARED_FOLDERS}
+
+
+def find_named_paths(texts: Iterable[str]) -> list[Path]:
+    """A path may be a whole text, or a part of a script, a class path or an option."""
+    words = {word for text in texts for word in (text, *ABSOLUTE_PATH.findall(text)) if word.startswith("/")}
+    return [path for path in map(Path, words) if find_entries([path]) and _is_needed(path)]
+
+
+def _is_needed(path: Path) -> bool:
+    if any(part.startswith(TEMP_FOLDER_PREFIX) for part in path.parts):
+        return True
+    with suppress(OSError):
+        return path.is_file() or any(map(_is_program, islice(path.rglob("*"), MAX_INSPECTED_FILES)))
+    return False
+
+
+def _is_program(path: Path) -> bool:
+    return path.is_file() and (path.suffix in PROGRAM_SUFFIXES or bool(path.stat().st_mode & stat.S_IXUSR))

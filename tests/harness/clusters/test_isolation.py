@@ -1,0 +1,124 @@
+"""Tests that real nodes and clients meet neither the user's servers nor the user's temporary files."""
+
+import json
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.clusters.temporary_folders import find_entries, find_named_paths
+from splitbrain.harness.net.local_network import ProxyNetwork
+from tests.support.harness.unruly_runs import list_arguments, run_unruly_store, use_relays
+
+BIND_AND_CONNECT = """
+import socket, sys
+host, family = sys.argv[1], socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
+server = socket.create_server((host, 0), family=family, dualstack_ipv6=":" in host)
+print(server.getsockname()[0].removeprefix("::ffff:"))
+socket.create_connection(("localhost", server.getsockname()[1]))
+"""
+CONNECT = "import socket, sys; print(socket.socket().connect_ex((sys.argv[1], int(sys.argv[2]))) == 0)"
+
+
+@pytest.fixture
+def relays(tmp_path):
+    with (tmp_path / "log").open("wb") as log, closing(ProxyNetwork(log, pytest.fail)) as network:
+        yield network
+
+
+def run_script(network, folder, script, *arguments):
+    with (folder / "out").open("wb") as out:
+        command = [sys.executable, "-I", "-S", "-c", script, *map(str, arguments)]
+        status = network.start(network.address(11), command, {}, folder, (0, out.fileno(), out.fileno())).wait(60)
+    assert status == 0, (folder / "out").read_text()
+    return (folder / "out").read_text().strip()
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1", "::"])  # noqa: S104 - The relays replace it.
+def test_relayed_server_listens_at_its_own_address_which_is_its_localhost(relays, tmp_path, host):
+    if ":" in host and not socket.has_dualstack_ipv6():
+        pytest.skip("this machine has no IPv6")
+    assert run_script(relays, tmp_path, BIND_AND_CONNECT, host) == relays.address(11)
+
+
+def listen_below_ephemeral_ports(host):
+    for port in range(20_000, 30_000):
+        with suppress(OSError):
+            return socket.create_server((host, port))
+    raise AssertionError
+
+
+def test_relayed_process_reaches_only_the_named_ports_of_the_machine(relays, tmp_path):
+    with listen_below_ephemeral_ports("127.0.0.1") as server:
+        port = server.getsockname()[1]
+        assert run_script(relays, tmp_path, CONNECT, "127.0.0.1", port) == "False"
+        relays.allow_host_ports([port])
+        assert run_script(relays, tmp_path, CONNECT, "127.0.0.1", port) == "True"
+
+
+def test_server_from_outside_is_not_taken_for_a_node(relays, tmp_path):
+    """A server at a wildcard answers at every address of the test, as this one does at one of them."""
+    with listen_below_ephemeral_ports(relays.address(12)) as server:
+        assert run_script(relays, tmp_path, CONNECT, *server.getsockname()) == "False"
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.usefixtures("without_reports")
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize("network", ["relays", pytest.param("docker", marks=pytest.mark.docker)])
+def test_client_reaches_a_server_of_the_user_only_if_the_adapter_names_it(
+    splitbrain, tmp_path, monkeypatch, network, is_named
+):
+    use_relays(monkeypatch)
+    with socket.create_server(("127.0.0.1", 0), backlog=1000) as server:
+        settings = f"stray_port={server.getsockname()[1]}", f"names_port={is_named}", "listen=0.0.0.0"
+        result = run_unruly_store(splitbrain, tmp_path, *settings, cluster=network.replace("relays", "local"))
+        assert result["outcome"] == "pass"
+        server.setblocking(False)
+        was_reached = False
+        with suppress(BlockingIOError), server.accept()[0]:
+            was_reached = True
+    assert was_reached == is_named
+
+
+@pytest.fixture
+def users_folder():
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        yield Path(folder)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("without_reports")
+@pytest.mark.parametrize("network", ["namespaces", pytest.param("relays", marks=pytest.mark.thorough)])
+def test_correct_store_with_its_data_in_tmp_is_not_accused(splitbrain, tmp_path, monkeypatch, users_folder, network):
+    if network == "relays":
+        use_relays(monkeypatch)
+    elif subprocess.run(["unshare", "-Urmn", "true"], check=False).returncode:
+        pytest.skip("this machine allows no namespaces")
+    lines = [json.dumps([f"w{number}", "123456789"]) + "\n" for number in (*range(10), *range(10**6, 10**6 + 50))]
+    (journal := users_folder / "journal").write_text("".join(lines))
+    arguments = list_arguments(tmp_path, f"journal=TMP/{users_folder.name}/journal")
+    result = json.loads(splitbrain(*arguments, "--seed", "1").stdout)
+    if network == "namespaces":
+        assert result["outcome"] == "pass"
+        assert journal.read_text() == "".join(lines)
+    else:
+        assert result["outcome"] == "inconclusive"
+        assert {finding["rule"] for finding in result["findings"]} == {"shared-files"}
+
+
+def test_programs_stay_visible_and_data_does_not(users_folder):
+    (users_folder / "data").mkdir()
+    (users_folder / "data/journal").touch()
+    assert not find_named_paths(
+        [f"--data={users_folder}/data", f"{users_folder}/missing", f"a{users_folder}/data/journal"]
+    )
+    (users_folder / "classes").mkdir()
+    (users_folder / "classes/Main.class").touch()
+    for text in (f"/opt/a.jar:{users_folder}/classes", f"exec store -c {users_folder}/data/journal; true"):
+        assert find_entries(find_named_paths([text])) == {users_folder}
