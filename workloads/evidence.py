@@ -221,7 +221,7 @@ class EvidenceGuard:
         if is_unguarded:
             self._unguarded_count += 1
             self._missing_updates = COVERING_UPDATES
-        elif cells and result_type == "ok" and unguarded_count == self._unguarded_count:
+        elif cells and unguarded_count == self._unguarded_count:
             self._missing_updates = max(0, self._missing_updates - 1)
         if not self.overwrites.workload.is_read(invoked.f, invoked.value):
             self._record_update(cells, result_type, invoked_ns)

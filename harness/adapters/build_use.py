@@ -6,6 +6,8 @@ Otherwise a run would test the default build under another's name. This runs in 
 from __future__ import annotations
 
 import inspect
+import os
+import signal
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -15,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from splitbrain.harness.adapters.api import Node, Nodes, System
+from splitbrain.harness.process.tree import descendant_pids, signal_process_tree
 from splitbrain.harness.topology import Topology
 
 WATCHED_ATTRIBUTES = frozenset({"build", "source"})
@@ -49,16 +52,22 @@ def is_attribute_used(system: System, name: str, topology: Topology) -> bool:
     if name in _read_attributes or type(system).command is System.command:
         return name in _read_attributes
     system.settings = {"run": "trial", "workloads": [], **system.settings}
-    with tempfile.TemporaryDirectory(prefix="splitbrain-") as folder:
+    earlier_pids = descendant_pids(os.getpid())
+    with tempfile.TemporaryDirectory(prefix="splitbrain-", ignore_cleanup_errors=True) as folder:
         nodes = _make_nodes(topology, Path(folder))
         try:
             for node in (replace(each, first_start=is_first) for is_first in (True, False) for each in nodes):
                 system.command(node, nodes)
                 if inspect.ismethod(system.environment):
                     system.environment(node)
+                if name in _read_attributes:
+                    return True
         except Exception:  # noqa: BLE001 - The run reports a lasting error, with its line.
             return True
-    return name in _read_attributes
+        finally:
+            for pid in descendant_pids(os.getpid()) - earlier_pids:  # such as a helper for the node
+                signal_process_tree(pid, signal.SIGKILL)
+    return False
 
 
 def _make_nodes(topology: Topology, folder: Path) -> tuple[Node, ...]:

@@ -1,7 +1,7 @@
 """Turns the properties that nodes have broken into violations, one for each name.
 
 The store itself says that this must never happen. But stores also assert that their disk never fails, as NATS 2.15.1
-does. So an `unreachable` is excused if its details quote the error with which a fault has failed the node's calls.
+does. So an `unreachable` is excused if its details quote the error with which a fault has just failed its calls.
 """
 
 from __future__ import annotations
@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from splitbrain.harness.cluster import Fault
+from splitbrain.harness.analysis.fault_steps import list_logged_steps
+from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND
+from splitbrain.harness.faults.step import Effect
 from splitbrain.harness.nodes.assertions.records import ASSERTIONS_FILE, Assertion
+from splitbrain.harness.nodes.error_lines import CONNECTION_ERROR
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import join_with_and
@@ -21,6 +24,7 @@ from splitbrain.harness.util.units import SECOND
 
 MAX_FINDINGS = 20
 MAX_QUOTED_DETAILS = 1000
+MAX_DELAY_NS = 10 * SECOND  # from the end of a fault until a node notices its error; times `time_scale`
 
 
 def check_properties(log: RunLog) -> list[Finding]:
@@ -48,14 +52,22 @@ def describe_excused_properties(log: RunLog) -> list[str]:
 
 
 def _find_excusing_fault(log: RunLog, assertion: Assertion) -> Fault | None:
-    earlier = (step for step in log.faults.steps if step.at <= assertion.at_ns - log.times.start_ns)
-    exposures = {step.fault for step in earlier if assertion.node in step.resolved.get("nodes", ())}
-    for fault in log.schedule if assertion.is_unreachable else ():
-        fault_type = FAULT_TYPES[fault.family]
-        fails_calls = fault_type.fails_disks or fault_type.exhausts_memory or fault_type is COMPOUND
-        if fault.id in exposures and fails_calls and fault_type.call_error.search(assertion.details):
-            return fault
-    return None
+    if not assertion.is_unreachable or CONNECTION_ERROR.search(assertion.details):
+        return None
+    faults = (fault for fault in log.schedule if FAULT_TYPES[fault.family].call_error.search(assertion.details))
+    return next((fault for fault in faults if _has_just_failed_calls(log, fault, assertion)), None)
+
+
+def _has_just_failed_calls(log: RunLog, fault: Fault, assertion: Assertion) -> bool:
+    at_ns, fault_type = assertion.at_ns - log.times.start_ns, FAULT_TYPES[fault.family]
+    steps = [step for step in log.faults.steps if step.fault == fault.id]
+    if not any(step.at <= at_ns and assertion.node in step.resolved.get("nodes", ()) for step in steps):
+        return False
+    if any(step.phase in FINAL_PHASES and at_ns > step.at + MAX_DELAY_NS * log.time_scale for step in steps):
+        return False
+    if fault_type is COMPOUND:
+        return any((step.fault_id, step.effect) == (fault.id, Effect.DISK_ERROR) for step in list_logged_steps(log))
+    return fault_type.fails_disks or fault_type.exhausts_memory
 
 
 def _make_finding(same: Sequence[Assertion], start_ns: int) -> Finding:

@@ -23,7 +23,7 @@ from splitbrain.harness.clusters.orphans import reap_all_orphans
 from splitbrain.harness.clusters.process_node import ProcessNodeRuntime
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.clusters.shared_files import SharedFileMonitor
-from splitbrain.harness.clusters.temporary_folders import PrivateStarter, list_adapter_paths
+from splitbrain.harness.clusters.temporary_folders import PrivateStarter, list_adapter_folders, list_adapter_settings
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
@@ -40,6 +40,7 @@ class LocalBackend(ClusterBackend):
     """Runs nodes and clients as local processes in network namespaces. Uses a TCP proxy if namespaces are forbidden."""
 
     disks: DiskDaemonClient | None = None
+    starter: PrivateStarter
 
     def __init__(
         self,
@@ -50,7 +51,7 @@ class LocalBackend(ClusterBackend):
         needs_sync_tracking: bool,
         needs_delays: bool,
         nodes_may_drop_root: bool,
-        adapter_paths: Collection[Path] = (),
+        adapter: PreparedAdapter,
     ) -> None:
         super().__init__(run_folder)
         self._on_error = reports.report_error
@@ -60,8 +61,7 @@ class LocalBackend(ClusterBackend):
         self._needs_delays = needs_delays
         self._nodes_may_drop_root = nodes_may_drop_root
         self._temporary_data_root: Path | None = None
-        self._adapter_paths = adapter_paths
-        self._shared_files: SharedFileMonitor | None = None
+        self._adapter = adapter
 
     def set_up_infrastructure(self, node_count: int) -> None:
         """Starts the daemon that manages the network and, if any fault type needs it, the one that intercepts fsync.
@@ -84,12 +84,14 @@ class LocalBackend(ClusterBackend):
             raise ClusterError(f"no network for local nodes can be set up: {error}") from error
         if isinstance(self._local_network, ProxyNetwork):
             self._local_network.allow_host_ports(self.host_ports)
-        needed_paths = (self.folder, *self._adapter_paths)
-        self.starter = starter = PrivateStarter(self._local_network, temporary_folder, needed_paths)
+        own_folders, settings = (
+            (self.folder, *list_adapter_folders(self._adapter)),
+            list_adapter_settings(self._adapter),
+        )
+        self.starter = PrivateStarter(self._local_network, temporary_folder, own_folders, settings)
         self.temporary_folders = {"/tmp": temporary_folder}  # noqa: S108 - only a name
-        if not starter.is_isolated:
-            self._shared_files = SharedFileMonitor(needed_paths)
-            self.cleanup_stack.append(("stopping the monitor of shared files", self._shared_files.close))
+        self._shared_files = SharedFileMonitor(self.starter.list_foreign_entries)
+        self.cleanup_stack.append(("stopping the monitor of shared files", self._shared_files.close))
         self.network = self._local_network.network
         self.is_relayed = isinstance(self._local_network, ProxyNetwork)
 
@@ -127,6 +129,7 @@ class LocalBackend(ClusterBackend):
         if self._temporary_data_root is None:
             self._temporary_data_root = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
             self._temporary_data_root.chmod(0o711)
+            self.starter.reveal([self._temporary_data_root])
             move_data = partial(self._move_data_to_run_folder, self._temporary_data_root)
             self.cleanup_stack.insert(0, ("moving the nodes' data to the run's folder", move_data))
         data_folder = self._temporary_data_root / node / "data"
@@ -172,12 +175,11 @@ class LocalBackend(ClusterBackend):
         # If the peer's IP address did not exist yet, the connection would hang until its timeout.
         self._local_network.add_address(program.address)
         runtime = ProcessNodeRuntime(program, self.starter, self._ledger, self.disks)
-        if self._shared_files:
-            self._shared_files.watch(program.name, runtime.process_ids)
+        self._shared_files.watch(program.name, runtime.process_ids)
         return runtime
 
     def find_shared_files(self) -> dict[str, str]:
-        return self._shared_files.files if self._shared_files else {}
+        return self._shared_files.files
 
 
 def open_local_cluster(
@@ -207,7 +209,7 @@ def open_local_cluster(
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
         needs_delays=not {"delay", "request"}.isdisjoint(families),
         nodes_may_drop_root=_may_drop_root(adapter, node_ids),
-        adapter_paths=list_adapter_paths(adapter),
+        adapter=adapter,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)
 

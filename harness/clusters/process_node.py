@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.temporary_folders import find_entries
 from splitbrain.harness.containers.container_launch import SDK_OUTPUT_VARIABLE
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from splitbrain.harness.net.network_fault_interface import ProcessHandle, ProcessStarter
@@ -66,7 +67,9 @@ class ProcessNodeRuntime:
         data_folder = (program.folder / "data").resolve()
         executable = program.command[0]
         is_on_path = shutil.which(executable, path=program.environment.get("PATH")) is not None
-        if not is_on_path and not (data_folder / executable).exists():
+        # The adapter may have written it into the run's own /tmp.
+        is_out_of_sight = not all(map(Path.exists, find_entries([data_folder / executable])))
+        if not (is_on_path or is_out_of_sight or (data_folder / executable).exists()):
             raise ClusterError(f"{program.name} could not be started: {executable}: No such file or directory")
         command = wrap_in_seccomp_launcher(program.command) if self._disks else program.command
         if program.stack_file:

@@ -4,7 +4,7 @@ With namespaces, they get a new /tmp and /dev/shm. But people keep builds and ad
 folder stays visible if it holds the adapter, Splitbrain or the results, or if a command, a variable or a setting names
 a file in it, or a folder with programs. A named folder without programs is taken for data, and so is hidden.
 
-Without namespaces, only TMPDIR is private, and `shared_files.py` looks for nodes that ignore it.
+Without namespaces, only TMPDIR is private. `shared_files.py` looks for nodes that write among what is visible.
 """
 
 from __future__ import annotations
@@ -36,10 +36,11 @@ MAX_INSPECTED_FILES = 500
 class PrivateStarter:
     """Implements `ProcessStarter`."""
 
-    def __init__(self, network: LocalNetwork, folder: Path, needed_paths: Collection[Path]) -> None:
+    def __init__(
+        self, network: LocalNetwork, folder: Path, own_folders: Collection[Path], settings: Iterable[str]
+    ) -> None:
         self._network, self._folder = network, folder
         self._mounts: NamespaceNetwork | None = None
-        self._seen_texts: set[str] = set()
         self._revealed: set[Path] = set()
         self._lock = threading.Lock()
         folder.chmod(0o711)
@@ -47,16 +48,21 @@ class PrivateStarter:
         self._private_folder.mkdir()
         self._private_folder.chmod(0o1777)
         # An adapter in /tmp itself may need anything beside it.
-        if isinstance(network, NamespaceNetwork) and set(SHARED_FOLDERS).isdisjoint(map(Path.resolve, needed_paths)):
+        if isinstance(network, NamespaceNetwork) and set(SHARED_FOLDERS).isdisjoint(map(Path.resolve, own_folders)):
             with suppress(HostError):
                 network.use_private_folders(self._private_folder)
                 self._mounts = network
         own_paths = (PROJECT_ROOT, Path(sys.executable), Path(sys.base_prefix), cache_folder(), Path.cwd())
-        self._reveal([*needed_paths, *own_paths, *(Path(each) for each in sys.path if each)])
+        self.reveal([*own_folders, *own_paths, *(Path(each) for each in sys.path if each)])
+        self._own_entries = find_entries(own_folders)
+        self._earlier_entries = set() if self._mounts else {each for one in SHARED_FOLDERS for each in one.glob("*")}
+        self.reveal(find_named_paths(settings))
 
-    @property
-    def is_isolated(self) -> bool:
-        return self._mounts is not None
+    def list_foreign_entries(self) -> set[Path]:
+        """Returns the visible entries of /tmp and /dev/shm that may have data from outside the run."""
+        with self._lock:
+            entries = (self._earlier_entries | self._revealed) - self._own_entries
+        return {entry for entry in entries if not entry.name.startswith(TEMP_FOLDER_PREFIX)}
 
     def start(
         self,
@@ -68,24 +74,25 @@ class PrivateStarter:
     ) -> ProcessHandle:
         if environment.get("TMPDIR") == os.environ.get("TMPDIR"):  # Otherwise the adapter has chosen it.
             environment = {**environment, "TMPDIR": str(TMP if self._mounts else self._private_folder)}
-        with self._lock:
-            texts = {*command, *environment.values()} - self._seen_texts
-            self._seen_texts |= texts
-            self._reveal([folder, *find_named_paths(texts)])
+        self.reveal([folder, *find_named_paths([*command, *environment.values()] if self._mounts else ())])
         return self._network.start(address, command, environment, folder, streams)
 
-    def _reveal(self, paths: Iterable[Path]) -> None:
-        if self._mounts and (entries := find_entries(paths) - self._revealed):
-            self._revealed |= entries
-            self._mounts.reveal([str(entry) for entry in entries if os.path.lexists(entry)])
+    def reveal(self, paths: Iterable[Path]) -> None:
+        with self._lock:
+            entries = set(filter(os.path.lexists, find_entries(paths))) - self._revealed
+            if self._mounts and entries:
+                self._revealed |= entries
+                self._mounts.reveal(list(map(str, entries)))
 
 
-def list_adapter_paths(adapter: PreparedAdapter) -> list[Path]:
-    paths = []
-    for choice in (each.choice for each in (adapter, adapter.other_build) if each):
-        paths += [Path(choice.file).parent, *map(Path, filter(None, (choice.source, choice.libraries)))]
-        paths += find_named_paths([choice.build, *_list_strings(choice.settings)])
-    return paths
+def list_adapter_folders(adapter: PreparedAdapter) -> list[Path]:
+    choices = [each.choice for each in (adapter, adapter.other_build) if each]
+    return [Path(path) for each in choices for path in (Path(each.file).parent, each.source, each.libraries) if path]
+
+
+def list_adapter_settings(adapter: PreparedAdapter) -> list[str]:
+    choices = [each.choice for each in (adapter, adapter.other_build) if each]
+    return list(_list_strings([(each.build, each.settings) for each in choices]))
 
 
 def _list_strings(data: object) -> Iterator[str]:

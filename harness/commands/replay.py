@@ -40,7 +40,11 @@ from splitbrain.harness.failures.replay import (
     replay_on_real_cluster,
     replay_with_varied_timing,
 )
-from splitbrain.harness.failures.replay_scenario_loader import change_store_settings, load_run_or_scenario_to_replay
+from splitbrain.harness.failures.replay_scenario_loader import (
+    ReplaySource,
+    change_store_settings,
+    load_run_or_scenario_to_replay,
+)
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.scenario_validation import require_builtin_store
 from splitbrain.harness.failures.scripted_faults import has_scripted_faults
@@ -114,10 +118,7 @@ def replay_saved_run(
     budget_seconds = parse_budget_seconds(budget)
     _validate_times(times, budget_seconds)
     source = change_store_settings(load_run_or_scenario_to_replay(Path(out), run), tuple(options))
-    if skip_adapter_check:
-        source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
-    if i_own and source.scenario.plan.at:
-        source = replace(source, scenario=replace_scenario_fields(source.scenario, i_own=split_comma_option(i_own)))
+    source = _apply_confirmations(source, split_comma_option(i_own), skip_adapter_check=skip_adapter_check)
     plan = source.scenario.plan
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if budget_seconds:
@@ -144,6 +145,12 @@ def replay_saved_run(
             replay_with_varied_timing(source, world or 1, times, folder, build, progress), json=json
         )
     _print_exact_replay_and_exit(replay_in_simulator(source, folder, build, progress, sys.argv[1:]), json=json)
+
+
+def _apply_confirmations(source: ReplaySource, hosts: tuple[str, ...], *, skip_adapter_check: bool) -> ReplaySource:
+    plan = source.scenario.plan
+    changes = {"i_own": hosts if plan.at else (), "skip_adapter_check": skip_adapter_check or plan.skip_adapter_check}
+    return replace(source, scenario=replace_scenario_fields(source.scenario, **changes))
 
 
 def _validate_times(times: int, budget_seconds: float | None) -> None:

@@ -172,10 +172,7 @@ def run_scenario(
         scenario = msgspec.structs.replace(scenario, plan=hide_plan_secrets(scenario.plan))
     plan = scenario.plan
     _require_same_nodes(plan, adapter)
-    disabled_requests = select_request_kinds(plan.list_request_kinds(), plan.disabled_requests)
-    # A stored run is replayed without the kinds that its adapter has gained since.
-    disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
-    adapter = adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
+    adapter = _select_requests(plan, adapter)
     log = _create_run_log(scenario, adapter, search_history, expected)
     log.expected.is_hurried, log.expected.standstill_errors = is_hurried, standstill_errors
     log.expected.stops_at_anomaly = stops_at_anomaly
@@ -217,6 +214,13 @@ def run_scenario(
     return write_results(
         scenario, folder, metadata, log, analysis, progress, observation, with_report=report, coverage=coverage
     )
+
+
+def _select_requests(plan: Plan, adapter: PreparedAdapter) -> PreparedAdapter:
+    disabled_requests = select_request_kinds(plan.list_request_kinds(), plan.disabled_requests)
+    # A stored run is replayed without the kinds that its adapter has gained since.
+    disabled_requests += sorted(adapter.capabilities.request_kinds.keys() - set(plan.list_request_kinds()))
+    return adapter.with_settings(workloads=list(plan.workloads), disabled_requests=disabled_requests)
 
 
 def _store_run_log(folder: RunFolder, log: RunLog) -> None:

@@ -35,7 +35,7 @@ def describe_misspelled_attributes(adapter: System, source: str) -> list[str]:
 def _is_unread_assignment(name: str, source: str) -> bool:
     name = re.escape(name)
     is_assigned = re.search(rf"\b{name}\s*[:=]", source)
-    is_read = re.search(rf"\.{name}\b(?!\s*=[^=])", source)
+    is_read = re.search(rf"(\.|[=,(\[{{] *){name}\b(?!\s*=[^=])", source)
     return bool(is_assigned and not is_read)
 
 

@@ -33,7 +33,7 @@ from splitbrain.harness.campaigns.jobs import (
     run_job,
     summarize_run_for_campaign,
 )
-from splitbrain.harness.clusters.budget import SHARE
+from splitbrain.harness.clusters.budget import SHARE, USABLE_SHARE
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
@@ -140,7 +140,8 @@ class LocalProcessPool(WorkerPool):
         if self._max_jobs or not (usage := self._find_usage(job)):
             return self._max_jobs or len(self._workers) + 1
         by_cores = (self._cores + OVERCOMMIT_CORES) / max(usage.cores, MIN_CORES_PER_JOB)
-        return max(1, int(min(by_cores, self._memory_bytes / (MEMORY_MARGIN * max(1, usage.memory_bytes)))))
+        by_memory = USABLE_SHARE * self._memory_bytes / (MEMORY_MARGIN * max(1, usage.memory_bytes))
+        return max(1, int(min(by_cores, by_memory)))
 
     def _run_job_with_share(self, jobs: int, job: Job) -> JobResult:
         SHARE.jobs, SHARE.memory_bytes = jobs, self._memory_bytes

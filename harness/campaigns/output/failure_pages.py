@@ -12,6 +12,7 @@ from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.states import FailureState, State, list_events, list_failures
 from splitbrain.harness.campaigns.history.trends import trace_life
 from splitbrain.harness.campaigns.output.examples import Step, find_report_links, read_overview, suggest_steps
+from splitbrain.harness.reports.run_index import find_nights_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -70,6 +71,7 @@ def _render_page(results: Path, folder: Path, campaign: str, failures: list[Fail
         campaign=campaign,
         failure=failure,
         others=others,
+        nights_page=find_nights_page(results).name,
         example=read_overview(results, group),
         links=find_report_links(results, group, folder),
         rule=RULE_DESCRIPTIONS.get(group.signature.partition("/")[0]),

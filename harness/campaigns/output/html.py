@@ -27,6 +27,7 @@ from splitbrain.harness.campaigns.output.markdown import (
 )
 from splitbrain.harness.campaigns.output.overview import NightOverview
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.run_index import find_index_page, find_nights_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS
 
@@ -43,6 +44,8 @@ def render_campaign_page(report: CampaignReport, summary: CampaignSummary, night
         scripts=["copy.js"],
         title=f"{night.label}: {report.metadata.campaign}",
         campaign=report,
+        index_page=find_index_page(report.folder.parent).name,
+        nights_page=find_nights_page(report.folder.parent).name,
         night=night,
         lead=night.lead,
         cells=list(

@@ -13,6 +13,7 @@ from splitbrain.harness.campaigns.history.states import FailureState, count_fail
 from splitbrain.harness.campaigns.history.trends import Trend, trace_failure_rate, trace_speed
 from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
+from splitbrain.harness.reports.run_index import find_index_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_READ_ERRORS, format_path_as_valid_unicode
@@ -30,6 +31,7 @@ def render_nights_page(results: Path, link_prefix: str = "") -> str:
         styles=["campaign.css"],
         title="Splitbrain nights",
         nights=nights,
+        index_page=find_index_page(results).name,
         failures=list(_list_failures(results, nights)),
         name_failure_page=name_failure_page,
         count_failed=count_failed,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import shutil
 from pathlib import Path
 
 from splitbrain.harness.process.setns import check_libc_result
@@ -36,12 +37,11 @@ class PrivateMounts:
             try:
                 if real.is_symlink():
                     entry.symlink_to(real.readlink())
-                    continue
-                if real.is_dir():
+                elif real.is_dir():
                     entry.mkdir()
+                    _bind(bytes(real), entry)
                 else:
-                    entry.touch()
-                _bind(bytes(real), entry)
+                    shutil.copy2(real, entry)  # It may be the user's data.
             except OSError as error:
                 raise HostError(f"{entry} cannot be shown to the nodes: {error.strerror}") from error
 

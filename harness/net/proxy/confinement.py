@@ -1,8 +1,16 @@
 """Keeps relayed processes within the test, although they share the machine's network.
 
-In a namespace, a process has a `localhost` of its own, and reaches nothing outside the test. This imitates that: each
-address of the machine, including a wildcard, stands for the process's own address. A server of the user that listens
-at a wildcard also answers at the test's addresses, so only a port that the test has bound can be connected to.
+In a namespace, a process has a `localhost` of its own, and reaches nothing outside the test. This imitates that. For
+the process at 127.0.77.11, the machine's addresses stand for these:
+
+| address | stands for |
+|---|---|
+| IPv4 loopback | 127.1.77.11 |
+| IPv6 loopback | 127.2.77.11 |
+| a wildcard, or any other | 127.0.77.11 |
+
+A server of the user that listens at a wildcard also answers at all of these. So a connection needs a listener at its
+exact address.
 """
 
 from __future__ import annotations
@@ -12,12 +20,11 @@ import os
 import socket
 from collections.abc import Collection
 from contextlib import suppress
-from pathlib import Path
 
 from splitbrain.harness.net.client_routes import Endpoint, is_local_address
 from splitbrain.harness.net.proxy.connect_intercept import ConnectCall, duplicate_intercepted_socket
+from splitbrain.harness.net.proxy.relays import list_listening_addresses
 
-EPHEMERAL_PORTS_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 WILDCARDS = frozenset({"0.0.0.0", "::"})  # noqa: S104 - These are replaced.
 # A server may open a second socket for IPv6 alone, which cannot have the process's address. Its clients use the first.
 UNUSED_IPV6_ENDPOINT = ("::1", 0)
@@ -29,47 +36,46 @@ class Confinement:
     def __init__(self, subnet_prefix: str) -> None:
         self.host_ports: Collection[int] = ()
         self._subnet_prefix = f"{subnet_prefix}."
-        self._bound: set[Endpoint] = set()
-        self._first_ephemeral_port = int(EPHEMERAL_PORTS_FILE.read_bytes().split()[0])
+        self._nodes_listeners: set[Endpoint] = set()  # They stay while their node is down, which saves a search.
 
     def place_bind(self, source: str, call: ConnectCall) -> Endpoint | None:
         address = call.address or call.ipv6_address
-        # A client of UDP binds no port, and may need the machine's network for DNS.
-        if address is None or (call.is_udp and not (call.port and address in WILDCARDS)):
+        if address is None or address.startswith(self._subnet_prefix) or not is_local_address(address):
             return None
-        if not address.startswith(self._subnet_prefix):
-            if not is_local_address(address):
-                return None  # The kernel refuses it.
-            if call.ipv6_address and _is_ipv6_only(call):
-                return UNUSED_IPV6_ENDPOINT
-            address = source
-        if not call.is_udp and _is_free((address, call.port)):
-            self._bound.add((address, call.port))
-        return address, call.port
+        if call.is_udp and not (call.port and address in WILDCARDS):
+            return None  # A client binds no port, and may need the machine's network for DNS.
+        if call.ipv6_address and _is_ipv6_only(call):
+            return UNUSED_IPV6_ENDPOINT
+        return _translate(source, address), call.port
 
     def place_connect(self, source: str, call: ConnectCall) -> Endpoint | None:
         if (address := call.address or call.ipv6_address) is None:
             return None
         if address.startswith(self._subnet_prefix):
-            may_be_ephemeral = True  # Relays have such ports.
-        elif not is_local_address(address):
-            raise OSError(errno.ENETUNREACH, os.strerror(errno.ENETUNREACH))
-        elif call.port in self.host_ports:
-            return None
-        else:
-            address, may_be_ephemeral = source, (source, 0) in self._bound
-        if (address, call.port) in self._bound or (may_be_ephemeral and call.port >= self._first_ephemeral_port):
+            if (address, call.port) not in self._nodes_listeners:
+                self._nodes_listeners.add(_find_listener([address], call.port))
             return address, call.port
-        raise OSError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
+        if not is_local_address(address):
+            raise OSError(errno.ENETUNREACH, os.strerror(errno.ENETUNREACH))
+        if call.port in self.host_ports:
+            return None
+        address = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104 - as the kernel does
+        return _find_listener([_translate(source, address), source], call.port)
 
 
-def _is_free(endpoint: Endpoint) -> bool:
-    """The result of the intercepted call is unknown here, so this predicts it."""
-    with suppress(OSError), socket.socket() as trial:
-        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        trial.bind(endpoint)
-        return True
-    return False
+def _translate(source: str, address: str) -> str:
+    ipv4_loopback, ipv6_loopback = (source.replace("127.0.", prefix, 1) for prefix in ("127.1.", "127.2."))
+    if address in {"::1", ipv6_loopback}:
+        return ipv6_loopback
+    return ipv4_loopback if address.startswith("127.") else source
+
+
+def _find_listener(addresses: Collection[str], port: int) -> Endpoint:
+    listeners = list_listening_addresses()
+    for address in addresses:
+        if (address, port) in listeners:
+            return address, port
+    raise OSError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
 
 
 def _is_ipv6_only(call: ConnectCall) -> bool:

@@ -20,6 +20,7 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import islice, takewhile
 from pathlib import Path
 from random import Random
 
@@ -30,6 +31,7 @@ from splitbrain.harness.net.request_faults import RequestFault, RequestFaultSett
 from splitbrain.harness.process.event_loop import EventLoop
 
 TCP_SYN_SENT = 2
+TCP_LISTEN = 10
 LISTEN_BACKLOG = 4096
 UNUSED_CONNECTION_TIMEOUT_SECONDS = 1.0
 CONNECT_TIMEOUT_SECONDS = 0.2
@@ -50,6 +52,16 @@ def list_syn_sent_sockets() -> dict[SocketAddress, list[SocketAddress]]:
                     server = _parse_proc_net_address(remote_address)
                     clients_by_server[server].append(_parse_proc_net_address(local_address))
     return clients_by_server
+
+
+def list_listening_addresses() -> set[SocketAddress]:
+    """The kernel lists them first, so this reads little of a table that may be long."""
+    addresses: set[SocketAddress] = set()
+    for table in ("tcp", "tcp6"):
+        with contextlib.suppress(FileNotFoundError), Path("/proc/net", table).open(encoding="ascii") as lines:
+            rows = takewhile(lambda row: int(row[3], 16) == TCP_LISTEN, map(str.split, islice(lines, 1, None)))
+            addresses.update(_parse_proc_net_address(row[1]) for row in rows)
+    return addresses
 
 
 def _parse_proc_net_address(text: str) -> SocketAddress:

@@ -187,7 +187,8 @@ class ProxyDaemon(ReapingRpcServer):
         is_bind = connect.call.name == "bind"
         try:
             endpoint = (self._confinement.place_bind if is_bind else self._confinement.place_connect)(source, connect)
-            if endpoint and not is_bind and endpoint[0] != source:
+            is_for_peer = endpoint and endpoint[0] != source and endpoint[0].startswith(f"{self._subnet_prefix}.")
+            if endpoint and is_for_peer and not is_bind:
                 endpoint = endpoint[0], self._relays.prepare_relay_port(source, *endpoint)
         except OSError as error:
             listener.fail_call(connect.call, error.errno or errno.ECONNREFUSED)

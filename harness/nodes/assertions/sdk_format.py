@@ -25,7 +25,7 @@ import msgspec
 
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.nodes.assertions.records import Assertion, PropertyState
-from splitbrain.harness.nodes.error_lines import DISK_ERROR, NO_MEMORY_ERROR
+from splitbrain.harness.nodes.error_lines import CONNECTION_ERROR, DISK_ERROR, NO_MEMORY_ERROR
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_for_signature, mask_secrets_in_data
 
@@ -73,7 +73,7 @@ class SdkAssertion(msgspec.Struct):
     def quoted_errors(self) -> tuple[bool, ...]:
         """A fault may excuse an `unreachable` that quotes its error, and that must not hide one with another cause."""
         details = _format_details(self.details) if self.is_unreachable else ""
-        return tuple(bool(error.search(details)) for error in (DISK_ERROR, NO_MEMORY_ERROR))
+        return tuple(bool(error.search(details)) for error in (DISK_ERROR, NO_MEMORY_ERROR, CONNECTION_ERROR))
 
 
 class _Record(msgspec.Struct):

@@ -6,6 +6,7 @@ A mistake in one direction publishes a password, and in the other it only hides 
 from __future__ import annotations
 
 import functools
+import os
 import re
 from collections.abc import Iterator
 
@@ -23,7 +24,11 @@ HARMLESS_NAME = re.compile(
 )
 # Under such a name, only a value that looks generated is a secret: stores also have keys and fencing tokens.
 KEY_NAME = re.compile(r"(token|(^|_)key)_?\d*$")
-GENERATED_VALUE = re.compile(r"(?=.*[A-Za-z])(?=.*(\d[A-Za-z]|[a-z][A-Z]))[\w+=-][\w+/=.:-]{11,}")
+TOKEN_VALUE = re.compile(r"(?!0x)[\w+/=.:-]{12,}")
+CHANGE_OF_CLASS = re.compile(r"\d(?=[A-Za-z])|[A-Za-z](?=\d)|[a-z](?=[A-Z])")
+MIN_CHANGES_OF_CLASS = 4  # Names such as `createdAtUTC` and `k8s-server.pem` have fewer.
+SECRET_ENDING = re.compile(r"(pass(word|wd|phrase)?|pwd|secret|token|key)s?_?\d*$")
+ASSIGNED_PASSWORD = re.compile(r"\bpassword=([^\s;&]+)", re.IGNORECASE)
 SWITCH_VALUE = re.compile(r"|true|false|on|off|yes|no|none|0|1|enabled|disabled|required|optional", re.IGNORECASE)
 MODE_VALUE = re.compile(
     r"[\d.]{1,3}|[\d.]{1,5}(ms|[smhd])|trust|peer|md5|scram[\w-]*|password|plain|basic|digest|simple|jwt|token|sasl|m?tls|cert"
@@ -32,17 +37,19 @@ MODE_VALUE = re.compile(
     re.IGNORECASE,
 )
 WEAK_SECRET = re.compile(r".{,5}|[A-Za-z]{,11}|\d{,11}")  # also occurs by chance, such as `postgres` or `1234`
-NUMBER_OR_PATH = re.compile(r"[\d.]+|~?/.*", re.DOTALL)
 LOGIN_NAME = re.compile(r"(^|_)(user(_?name|_?info)?|login|account)$")
 LOGIN_VALUE = re.compile(r"(?!\d+:)[\w.@-]*:(?!//)(.+)")  # user:password, but not uid:gid
 USER_AND_GROUP = re.compile(r"([\w-]+):(\1|0|\d000|nogroup|nobody|root|staff|users|wheel|daemon)")
-UNNAMED_SECRETS = (
+URL_SECRETS = (
     # A URL. Users often leave `@` and `/` in a password unescaped, but `host:80/a@b` has none.
     re.compile(r"://[^\s:/\[]*:(?!\d+[/,?])((?:(?!://|[?&]\w+=)\S)+)@"),
     # A password may begin like a port and a path. Then what precedes it is no host's address, and what follows is one.
     re.compile(r"://(?!localhost:)[\w-]*:(\d+[/,?](?:(?!://|(?<=[?&])\w+=)\S){6,})@[\w\[]"),
     re.compile(r"\b(?:rediss?|valkeys?|nats|nats-route|tls)://([^\s:/,]+)@"),  # There, a lone name is the secret.
     re.compile(r"\b(?:http|ws)s?://((?=[^@]*\d)[^\s:/,?@]{10,})@"),  # It may be a token here too.
+)
+UNNAMED_SECRETS = (
+    *URL_SECRETS,
     re.compile(r"^[^\s:/]*:(?!(?:\w+:)*//|\d+[,;/])(\S+)@(?!sha\d+:)[\w/\[]"),  # user:password@host
     re.compile(r"(?:\bBearer|(?i:authorization\W+(?:basic|bearer|token))|^Basic) +([^\s\"',]+)"),
 )
@@ -93,8 +100,12 @@ def find_secrets(name: str, value: str) -> list[tuple[int, int]]:
 @functools.cache
 def find_inherited_secrets(name: str, value: str) -> frozenset[str]:
     """Returns those of an environment variable. Nobody has declared it a setting, so a doubtful one is no secret."""
-    found = (value[start:end] for start, end in find_secrets(name, value))
-    return frozenset(each for each in found if not WEAK_SECRET.fullmatch(each) and not NUMBER_OR_PATH.fullmatch(each))
+    found = [match[1] for pattern in (*URL_SECRETS, ASSIGNED_PASSWORD) for match in pattern.finditer(value)]
+    is_named = SECRET_ENDING.search(convert_to_snake_case(name)) or _looks_generated(value)
+    is_path = value.startswith("~/") or (value.startswith("/") and os.path.lexists("/" + value.split("/")[1]))
+    if is_named and _is_secret(name, value) and not is_path:
+        found.append(value)
+    return frozenset(each for each in found if not WEAK_SECRET.fullmatch(each) and not each.replace(".", "").isdigit())
 
 
 def hide_login(address: str) -> str:
@@ -126,9 +137,13 @@ def _find_in_short_options(name: str, value: str) -> Iterator[tuple[int, int]]:
             yield start, end
 
 
+def _looks_generated(value: str) -> bool:
+    return bool(TOKEN_VALUE.fullmatch(value)) and len(CHANGE_OF_CLASS.findall(value)) >= MIN_CHANGES_OF_CLASS
+
+
 def _is_secret(name: str, value: str) -> bool:
     name = convert_to_snake_case(name)
-    if KEY_NAME.search(name) and GENERATED_VALUE.fullmatch(value) and not PLAIN_WORDS.fullmatch(value.rstrip("=")):
+    if KEY_NAME.search(name) and _looks_generated(value):
         return True
     if HARMLESS_NAME.search(name) or SWITCH_VALUE.fullmatch(value):
         return False

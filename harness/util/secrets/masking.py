@@ -99,7 +99,8 @@ def _overwrite(text: str, secrets: frozenset[str], filler: str) -> str:
     for secret in secrets:
         # A long message may have been cut off within a secret.
         start = text.rfind(secret[:MIN_CUT_LENGTH])
-        if len(secret) > MIN_CUT_LENGTH and start >= 0 and secret.startswith(text[start:].rstrip(". ")):
+        rest = text[start:].rstrip(". ")
+        if len(secret) > MIN_CUT_LENGTH and start >= 0 and secret.startswith(rest) and not WEAK_SECRET.fullmatch(rest):
             text = text[:start].ljust(len(text), filler)
     return text
 

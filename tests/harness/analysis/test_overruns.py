@@ -9,6 +9,7 @@ from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_run import ScriptedRun
 
 LEAK = [20, 100, 200, 300, 400]
+LARGE_LEAK = [10 * each for each in LEAK]
 
 
 def make_run(folder, megabytes, served=("n1", "n2"), resource=Resource.MEMORY):
@@ -34,7 +35,9 @@ def list_signatures(run):
     [
         (LEAK, [20] * 5, ("n1", "n2"), True),
         ([20, 400], [20, 20], ("n1", "n2"), True),
-        (LEAK, LEAK, ("n1", "n2"), True),
+        (LEAK, LEAK, ("n1",), True),
+        (LEAK, LEAK, ("n1", "n2"), False),  # They may be filling their heaps.
+        (LARGE_LEAK, LARGE_LEAK, ("n1", "n2"), True),
         (LEAK, [20] * 5, ("n2",), True),  # in its recovery
         (LEAK, [20] * 5, (), False),  # It has only started first.
         ([20, 20, 250, 250], [20, 20, 250, 250], ("n1", "n2"), False),
@@ -48,7 +51,7 @@ def test_only_a_runaway_is_a_failure(tmp_path, first, second, served, is_failure
 
 
 def test_growth_that_the_data_explains_is_no_failure(tmp_path):
-    run = make_run(tmp_path, {"n1": LEAK, "n2": LEAK})
+    run = make_run(tmp_path, {"n1": LEAK, "n2": LEAK}, served=("n1",))
     run.log.history = [{"type": "invoke", "value": "x" * MEGABYTE}] * 40
     assert [finding.rule for finding in judge_overrun(run.log)] == ["budget"]
 

@@ -1,6 +1,7 @@
 """Tests that real nodes and clients meet neither the user's servers nor the user's temporary files."""
 
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -10,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.clusters.temporary_folders import find_entries, find_named_paths
-from splitbrain.harness.net.local_network import ProxyNetwork
+from splitbrain.harness.clusters.temporary_folders import PrivateStarter, find_entries, find_named_paths
+from splitbrain.harness.net.local_network import NamespaceNetwork, ProxyNetwork
+from splitbrain.harness.util.errors import HostError
 from tests.support.harness.unruly_runs import list_arguments, run_unruly_store, use_relays
 
 BIND_AND_CONNECT = """
@@ -39,31 +41,28 @@ def run_script(network, folder, script, *arguments):
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1", "::"])  # noqa: S104 - The relays replace it.
-def test_relayed_server_listens_at_its_own_address_which_is_its_localhost(relays, tmp_path, host):
+def test_relayed_server_listens_at_an_address_of_its_own_which_is_its_localhost(relays, tmp_path, host):
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("this machine has no IPv6")
-    assert run_script(relays, tmp_path, BIND_AND_CONNECT, host) == relays.address(11)
+    own = relays.address(11).replace("127.0.", "127.1.") if host == "127.0.0.1" else relays.address(11)
+    assert run_script(relays, tmp_path, BIND_AND_CONNECT, host) == own
 
 
-def listen_below_ephemeral_ports(host):
-    for port in range(20_000, 30_000):
-        with suppress(OSError):
-            return socket.create_server((host, port))
-    raise AssertionError
+def test_relayed_server_may_listen_at_its_address_and_at_localhost(relays, tmp_path):
+    script = "import socket, sys; print(len([socket.create_server((host, 23790)) for host in sys.argv[1:]]))"
+    assert run_script(relays, tmp_path, script, relays.address(11), "127.0.0.1") == "2"
 
 
 def test_relayed_process_reaches_only_the_named_ports_of_the_machine(relays, tmp_path):
-    with listen_below_ephemeral_ports("127.0.0.1") as server:
+    with socket.socket() as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+        server.bind(("", 0))  # So it also answers at the test's addresses.
+        server.listen()
         port = server.getsockname()[1]
-        assert run_script(relays, tmp_path, CONNECT, "127.0.0.1", port) == "False"
+        for host in ("127.0.0.1", relays.address(11), relays.address(12)):
+            assert run_script(relays, tmp_path, CONNECT, host, port) == "False"
         relays.allow_host_ports([port])
         assert run_script(relays, tmp_path, CONNECT, "127.0.0.1", port) == "True"
-
-
-def test_server_from_outside_is_not_taken_for_a_node(relays, tmp_path):
-    """A server at a wildcard answers at every address of the test, as this one does at one of them."""
-    with listen_below_ephemeral_ports(relays.address(12)) as server:
-        assert run_script(relays, tmp_path, CONNECT, *server.getsockname()) == "False"
 
 
 @pytest.mark.slow
@@ -94,7 +93,9 @@ def users_folder():
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("without_reports")
-@pytest.mark.parametrize("network", ["namespaces", pytest.param("relays", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "network", ["namespaces", *(pytest.param(each, marks=pytest.mark.thorough) for each in ("relays", "named"))]
+)
 def test_correct_store_with_its_data_in_tmp_is_not_accused(splitbrain, tmp_path, monkeypatch, users_folder, network):
     if network == "relays":
         use_relays(monkeypatch)
@@ -102,7 +103,9 @@ def test_correct_store_with_its_data_in_tmp_is_not_accused(splitbrain, tmp_path,
         pytest.skip("this machine allows no namespaces")
     lines = [json.dumps([f"w{number}", "123456789"]) + "\n" for number in (*range(10), *range(10**6, 10**6 + 50))]
     (journal := users_folder / "journal").write_text("".join(lines))
-    arguments = list_arguments(tmp_path, f"journal=TMP/{users_folder.name}/journal")
+    arguments = list_arguments(
+        tmp_path, f"journal={journal if network == 'named' else f'TMP/{users_folder.name}/journal'}"
+    )
     result = json.loads(splitbrain(*arguments, "--seed", "1").stdout)
     if network == "namespaces":
         assert result["outcome"] == "pass"
@@ -110,6 +113,22 @@ def test_correct_store_with_its_data_in_tmp_is_not_accused(splitbrain, tmp_path,
     else:
         assert result["outcome"] == "inconclusive"
         assert {finding["rule"] for finding in result["findings"]} == {"shared-files"}
+
+
+def test_named_file_of_the_user_is_only_copied(tmp_path):
+    with tempfile.NamedTemporaryFile(dir="/tmp") as file, (tmp_path / "log").open("wb") as log:
+        Path(file.name).write_text("mine")
+        try:
+            network = NamespaceNetwork(log, pytest.fail)
+        except HostError as error:
+            pytest.skip(str(error))
+        with closing(network):
+            (private := tmp_path / "private").mkdir()
+            starter = PrivateStarter(network, private, [tmp_path], [])
+            command = ["sh", "-c", f"grep mine {file.name} && echo changed > {file.name}"]
+            process = starter.start(network.address(11), command, os.environ, tmp_path, (0, log.fileno(), log.fileno()))
+            assert process.wait(60) == 0
+        assert Path(file.name).read_text() == "mine"
 
 
 def test_programs_stay_visible_and_data_does_not(users_folder):

@@ -182,7 +182,7 @@ def test_the_message_is_the_headline_of_a_run_its_report_and_its_check(run_cli: 
 
     for options in ([], ["--workload", "wallet"]):
         del WORKLOADS["wallet"]
-        checked = run_cli("check", str(folder), *options)
+        checked = run_cli("check", str(folder), "--trust", str(tmp_path / "bank.py"), *options)
         assert (checked.returncode, checked.stdout.splitlines()[0]) == (1, f"invalid  {message}")
 
     # A workload whose file is gone must not be skipped in favour of the other workloads of its run.

@@ -192,7 +192,11 @@ def test_long_word_is_masked_in_data_files(tmp_path):
         ("gossip_key=pUqJrVyVRj5jsiYEkM", True),
         ("initial_cluster_token=etcd-cluster-1", False),
         ("partition_key=customerNumber", False),
+        ("gossip_key=/UqJrVyVRj5jsiYEkM==", True),
         ("max_keys=100", False),
+        ("max_key=0x7f3a9b2c4d5e", False),
+        ("tls_key=certs/k8s-server.pem", False),
+        ("sort_key=createdAtUTC", False),
         ("start_key=1000000000000", False),
     ],
 )
@@ -202,6 +206,10 @@ def test_token_or_key_is_a_secret_if_it_looks_generated(option, is_secret):
 
 def test_inherited_secrets_are_masked_and_other_variables_are_not(monkeypatch):
     harmless = {"PWD": "/home/user/store-1", "MAX_TOKEN": "1000000000000", "PGPASSWORD": "postgres"}
+    harmless |= {"FLAGS": "-p etcd3-server", "TITLE": "token: raft_leader", "SECRET_NAMESPACE": "splitbrain-ci"}
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "/Jalr1XUtnFEMI7K")
+    monkeypatch.setenv("POSTGRES_PASSWORD", "postgres123")
+    assert mask_secrets("/Jalr1XUtnFEMI7K for postgres") == f"{'*' * 16} for postgres"
     for name, value in {"CI_JOB_TOKEN": "ghs_16C7e42F292c", "DB": "pg://u:Hs4-pw-91@db", **harmless}.items():
         monkeypatch.setenv(name, value)
     assert mask_secrets("ghs_16C7e42F292c Hs4-pw-91") == f"{'*' * 16} {'*' * 9}"

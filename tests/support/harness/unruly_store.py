@@ -90,6 +90,7 @@ class UnrulyStore(System):
         return [self.settings["stray_port"]] if self.settings["names_port"] else []
 
     def command(self, node, nodes):
+        (node.data / "config").touch()  # As root, the data may be in a temporary folder.
         habit, settings = self.settings["habit"], self.settings
         habit = habit if node.name == "n1" or habit == "large" else "none"
         journal = settings["journal"].replace("TMP", "/tmp")  # A path in a setting would stay visible.

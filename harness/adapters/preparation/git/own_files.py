@@ -11,13 +11,14 @@ import tomllib
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path, PurePosixPath
 
+from splitbrain.harness.util.own_files import FALLBACK_PREFIX
+
 RUN_FOLDER = re.compile(r"\d{8}T\d{6}\.\d{3}Z-.+")  # lies in RESULTS/NAME
 SERIES_FOLDER = re.compile(r".+-\d{8}T\d{6}(\.\d{6})?Z(-\d+)*")  # of a campaign or a comparison; lies in RESULTS
 INDEX_CACHE_FILE = ".runs"
 # What lies in a results folder beside the folders of runs, and links to them.
-RESULTS_ENTRIES = frozenset(
-    {INDEX_CACHE_FILE, "index.html", "nights.html", "runs.parquet", ".search", ".history", ".locks"}
-)
+LISTS = [prefix + name for name in ("index.html", "nights.html", "runs.parquet") for prefix in ("", FALLBACK_PREFIX)]
+RESULTS_ENTRIES = frozenset({INDEX_CACHE_FILE, *LISTS, ".search", ".history", ".locks"})
 BUG_REPORT_FILE = re.compile(r"report\.html|issue\.md|test_\w+\.py")  # beside its scenario.json
 TEMPORARY_FILE = re.compile(r".+\.[0-9a-f]{32}\.new")
 DEFAULT_NAMES = frozenset({"known.toml", "regressions.toml"})

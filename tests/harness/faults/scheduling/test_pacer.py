@@ -115,7 +115,8 @@ def test_chaos_plans_again_if_cluster_supports_none_of_its_faults(tmp_path, monk
 
 def test_available_cluster_gets_its_faults_as_planned():
     cluster = FakeCluster(TUTORIAL_PLAN.node_ids)
-    log = run_loop_with_schedule(msgspec.structs.replace(TUTORIAL_PLAN, faults=("kill",)), cluster)
+    plan = msgspec.structs.replace(TUTORIAL_PLAN, faults=("kill",), rate=200.0)  # A kill waits for a few updates.
+    log = run_loop_with_schedule(plan, cluster)
     assert [at for at, _ in cluster.injected] == [fault.at for fault in log.schedule]
 
 

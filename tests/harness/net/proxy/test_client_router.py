@@ -88,7 +88,7 @@ def run_with_bound_source(
     folder: Path, subnet: str, port: int, module: str = "client"
 ) -> subprocess.CompletedProcess[str]:
     """Runs a module from `folder` so that its connections to `subnet` come from `SOURCE_ADDRESS`."""
-    return run_with_routes(folder, ClientRoutes(subnet, str(folder / "log")), port, module)
+    return run_with_routes(folder, ClientRoutes(subnet, str(folder / "log"), host_ports=(port,)), port, module)
 
 
 def run_with_routes(
