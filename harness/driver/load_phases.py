@@ -160,11 +160,10 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
     # How often to check whether the extended run has tested enough to pass. Each check scans the whole history, so long
     # runs use a longer interval.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
-    while unmet or loop.fault_scheduler.active_faults:
+    while unmet or loop.fault_scheduler.active_faults or _has_waiting_fault(loop):
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.are_faults_over():
             break
-        is_calm = not loop.unrecovered_faults and not loop.fault_scheduler.timed_faults_due_by(NEVER_NS)
-        if unmet and is_calm and has_live_leader(log):
+        if unmet and not loop.unrecovered_faults and not _has_waiting_fault(loop) and has_live_leader(log):
             inject_extra_fault_for_coverage(loop, next(iter(unmet.values())))
         run_load(loop, min(loop.elapsed_ns() + check_interval_ns, loop.latest_end_ns))
         log.times.faults_end_ns = loop.elapsed_ns()
@@ -173,6 +172,10 @@ def extend_run_if_coverage_too_low(loop: LoopState) -> None:
         if not loop.unrecovered_faults and not has_op_succeeded_since_last_heal(log, loop.elapsed_ns(), grace_ns):
             break
         unmet = find_criteria_needing_longer_run(log)
+
+
+def _has_waiting_fault(loop: LoopState) -> bool:
+    return bool(loop.fault_scheduler.timed_faults_due_by(NEVER_NS))
 
 
 def _can_extend_run(loop: LoopState) -> bool:

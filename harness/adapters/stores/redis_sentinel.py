@@ -70,6 +70,7 @@ class RedisSentinel(System):
             f"port {SENTINEL_PORT}",
             "protected-mode no",
             f"sentinel monitor store {first.host} {self.port} {len(nodes) // 2 + 1}",
+            f"sentinel announce-ip {node.host}",  # With relays, its connections seem to it to come from 127.0.0.1.
             "sentinel down-after-milliseconds store 1000",
             "sentinel failover-timeout store 3000",
             # List the replicas explicitly. Otherwise, a sentinel would take ten seconds to discover them.

@@ -42,8 +42,8 @@ class Confinement:
         address = call.address or call.ipv6_address
         if address is None or address.startswith(self._subnet_prefix) or not is_local_address(address):
             return None
-        if call.is_udp and not (call.port and address in WILDCARDS):
-            return None  # A client binds no port, and may need the machine's network for DNS.
+        if call.is_udp and address not in WILDCARDS:
+            return None  # Datagrams to `localhost` are not redirected.
         if call.ipv6_address and _is_ipv6_only(call):
             return UNUSED_IPV6_ENDPOINT
         return _translate(source, address), call.port

@@ -13,14 +13,15 @@ from msgspec.structs import replace
 
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.runner import real_cluster_session, result_files
-from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
+from splitbrain.workloads.evidence import EvidenceGuard
 from tests.support.harness.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.slow
@@ -125,6 +126,16 @@ def test_run_is_extended_to_at_most_twice_its_length(make_run: Callable[..., Run
     assert finding.evidence == "required at least 1, observed none: no kill hit the leader; use a longer --time"
     assert result.extended_seconds == 12
     assert 23 * SECOND < max(load_invocation_times(result)) < 24.5 * SECOND  # A few updates follow the last fault.
+
+
+@pytest.mark.usefixtures("without_reports")
+def test_extension_lasts_until_its_fault_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(EvidenceGuard, "is_ready_for_fault", False)
+    cluster = FakeCluster()
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
+    plan = Plan(seconds=12.0, rate=50.0, faults=("kill",), time_scale=6.0, has_leader=False, out=str(tmp_path))
+    run_scenario(generate_scenario(plan), SilentProgress(), report=False)
+    assert [fault.family for _, fault in cluster.injected] == ["kill"]
 
 
 @pytest.mark.usefixtures("without_reports")
