@@ -252,6 +252,8 @@ def _run_on_new_cluster(
             result.collector.notes.append(f"lost responses and partitions were not checked: {reason}")
     finally:
         cluster.close()
+    if cluster.overrun_error:  # The adapter is not to blame.
+        raise cluster.overrun_error
     result.collector.notes += cluster.backend.list_caveats()
     return result
 

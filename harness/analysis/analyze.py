@@ -173,6 +173,8 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
     # What the harness noticed on the way, such as a refused connection, can also explain another outcome.
     caveats = list_caveats(log, verdicts, slumps) if outcome == Outcome.PASS else list_caveats_for_any_outcome(log)
     caveats += describe_brief_outage(log, served) if outcome == Outcome.PASS else ()
+    if outcome == Outcome.VIOLATION and log.machine.overrun:
+        caveats.append(f"the run was stopped, since {log.machine.overrun.describe()}")
     return RunAnalysis(
         outcome,
         _add_notes(log, findings) if outcome == Outcome.VIOLATION else findings,

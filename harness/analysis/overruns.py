@@ -38,7 +38,7 @@ def judge_overrun(log: RunLog) -> list[Finding]:
         return []
     amounts = [usage.amounts[overrun.node] for usage in overrun.history]
     if not (reason := _explain_runaway(log, overrun, amounts)):
-        evidence = f"{overrun.describe()}, and nothing shows a leak: {overrun.advise()}"
+        evidence = f"{overrun.describe()}, which does not prove a leak: {overrun.advise()}"
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, BUDGET_RULE, evidence=evidence)]
     what = "processes" if overrun.resource is Resource.PROCESSES else f"use of {overrun.resource}"
     lines = [f"{overrun.node} kept growing in its {what}, {reason}", overrun.describe(), _quote_growth(overrun)]

@@ -167,3 +167,12 @@ def test_results_are_copied_to_an_s3_server(s3: Any, results: Path) -> None:
     upload_campaign(results, "s3://results/ours", print)
     assert s3.find("results") == ["results/ours/nightly-1/run/run.json"]
     assert s3.cat_file("results/ours/nightly-1/run/run.json") == b"{}"
+
+
+def test_password_of_the_address_is_never_printed(object_store, results):
+    address, messages = "s3://ci:Hs4-pw-91@results/nights", []
+    with pytest.raises(UsageError) as refusal:
+        check_destination_writable(address, messages.append)
+    object_store.buckets.add("ci:Hs4-pw-91@results")
+    messages += [upload_campaign(results, address, messages.append), str(refusal.value)]
+    assert all("s3://ci:***@results/nights" in message and "Hs4" not in message for message in messages)

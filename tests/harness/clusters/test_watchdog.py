@@ -1,5 +1,6 @@
 """Tests the budget of a run: its size, and what becomes of real nodes that exceed it."""
 
+import json
 import os
 from pathlib import Path
 from types import SimpleNamespace
@@ -43,6 +44,17 @@ def test_runaway_node_is_stopped_and_named(splitbrain, tmp_path, habit, resource
     rows = build_charts(read_run(Path(result["run"])))["growth"]["datasets"]["growth"]
     assert max(rows, key=lambda row: row["used"])["node"] == "n1"
     assert reanalyze_run(Path(result["run"])).current.metadata["outcome"] == "inconclusive"
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+def test_leak_during_the_adapter_check_is_not_blamed_on_the_adapter(splitbrain, tmp_path, monkeypatch):
+    monkeypatch.setenv("SPLITBRAIN_MEMORY_GB", "0.12")
+    arguments = list_arguments(tmp_path, "habit=leak")
+    arguments.remove("--skip-adapter-check")
+    result = json.loads(splitbrain(*arguments).stdout)
+    assert [finding["rule"] for finding in result["findings"]] == ["growth/memory"]
+    assert 'id="chart-growth"' in Path(result["run"], "report.html").read_text()
 
 
 @pytest.mark.slow

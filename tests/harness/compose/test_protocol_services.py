@@ -115,3 +115,15 @@ def test_a_guess_says_what_it_leaves_untested(splitbrain, tmp_path, log, attribu
     result = splitbrain("new", "system", "x", "--compose", "c.yaml", "--protocol", "redis", cwd=tmp_path)
     assert "is not tested" in result.stdout
     assert attribute in (tmp_path / "x.py").read_text()
+
+
+@pytest.mark.usefixtures("compose_program")
+@pytest.mark.parametrize("value, is_copied", [("${PASSWORD}", False), ("Hs4-pw-91", True)])
+def test_password_is_copied_only_if_the_compose_file_has_it(splitbrain, tmp_path, value, is_copied):
+    (tmp_path / ".env").write_text("PASSWORD=Hs4-pw-91\n")
+    (tmp_path / "c.yaml").write_text(f"services: {{db: {{image: redis, environment: ['REDIS_PASSWORD={value}']}}}}")
+    result = splitbrain("new", "system", "x", "--compose", "c.yaml", "--protocol", "redis", cwd=tmp_path)
+    adapter = (tmp_path / "x.py").read_text()
+    compile(adapter, "x.py", "exec")
+    assert ("Hs4-pw-91" in adapter) == is_copied
+    assert ("--set password=..." in result.stdout) == ('self.settings["password"]' in adapter) != is_copied
