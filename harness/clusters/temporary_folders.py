@@ -39,7 +39,7 @@ class PrivateStarter:
     def __init__(
         self, network: LocalNetwork, folder: Path, own_folders: Collection[Path], settings: Iterable[str]
     ) -> None:
-        self._network, self._folder = network, folder
+        self._network = network
         self._mounts: NamespaceNetwork | None = None
         self._revealed: set[Path] = set()
         self._lock = threading.Lock()
