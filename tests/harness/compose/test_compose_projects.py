@@ -388,14 +388,14 @@ def test_clients_of_localhost_stay_in_the_test(notes: Path, users_server: socket
 
 
 @pytest.mark.thorough
-def test_run_warns_about_host_connections(notes: Path, users_server: socket.socket, tmp_path: Path) -> None:
+def test_run_refuses_host_connections_by_default(notes: Path, users_server: socket.socket, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as helper:
         body = format_begin_that_connects(helper)
         adapter_file = write_localhost_project(tmp_path, notes, users_server.getsockname()[1], body)
         result = run_project(adapter_file, "stop", tmp_path / "results")
         assert_survives(result, "stop")
-        assert select.select([users_server, helper], [], [], 0)[0] == [helper]
-        assert f"127.0.0.1:{helper.getsockname()[1]} on this machine" in "".join(result.caveats)
+        assert select.select([users_server, helper], [], [], 0)[0] == []
+        assert f"127.0.0.1:{helper.getsockname()[1]} were refused" in "".join(result.caveats)
 
 
 @pytest.mark.thorough
