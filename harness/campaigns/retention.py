@@ -77,10 +77,11 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
 
 def prune_unfinished_runs(night: Path, metadata: CampaignMetadata) -> None:
     """A run that was killed has not limited its nodes' files itself."""
-    mask_unfinished_runs(night)  # Pruning could cut a secret in two.
-    for folder in _list_unfinished_runs(night) if metadata.may_be_pruned else ():
-        with contextlib.suppress(OSError):
-            prune_node_files(folder, time.time)
+    for folder in _list_unfinished_runs(night):
+        mask_folder(folder)  # Pruning could cut a secret in two.
+        if metadata.may_be_pruned:
+            with contextlib.suppress(OSError):
+                prune_node_files(folder, time.time)
 
 
 def mask_unfinished_runs(night: Path) -> None:

@@ -89,10 +89,9 @@ class ConnectListener(SeccompListener):
             # The arguments of connect() are invalid, or the caller has exited. The kernel will fail the call.
             return ConnectCall(call)
         port = int.from_bytes(sockaddr[SIN_PORT_FIELD], "big")
-        if ":" in address:
-            return ConnectCall(call, port=port, ipv6_address=address, has_ipv6_socket=True, is_udp=is_udp)
         has_ipv6_socket = int.from_bytes(sockaddr[SA_FAMILY_FIELD], sys.byteorder) == socket.AF_INET6
-        return ConnectCall(call, address, port, has_ipv6_socket=has_ipv6_socket, is_udp=is_udp)
+        ipv4_address, ipv6_address = (None, address) if ":" in address else (address, None)
+        return ConnectCall(call, ipv4_address, port, ipv6_address, has_ipv6_socket, is_udp)
 
     def finish_connect(self, connect: ConnectCall, error_number: int) -> None:
         """Makes a connect() return the result of one that was made in its place: an errno(3) value, or 0."""
