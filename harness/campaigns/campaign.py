@@ -26,7 +26,6 @@ from msgspec.structs import replace
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, BrokenNodeError, hash_source_files
 from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
-from splitbrain.harness.adapters.preparation.build_command import limit_builds
 from splitbrain.harness.adapters.preparation.git_builds import BuildError
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.bisection.night import NightBisections
@@ -67,6 +66,7 @@ from splitbrain.harness.config.custom_fault_names import validate_custom_fault_n
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.process.build_command import limit_builds
 from splitbrain.harness.run_dir import ResultsWriteError, create_results_dir, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError

@@ -12,6 +12,7 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -20,7 +21,9 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import choose_context_variables
-from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.containers.image_builds import BUILD_VARIABLES
+from splitbrain.harness.process.build_command import run_build_command
+from splitbrain.harness.util.errors import IMAGE_NOT_BUILT, UsageError
 from splitbrain.harness.util.secrets.masking import mask_secrets
 
 COMPOSE_COMMANDS = (("docker", "compose"), ("docker-compose",))
@@ -117,12 +120,16 @@ def build_images(document: Mapping[str, Any], source: ComposeSource) -> None:
     """
     command = [*find_compose_command(), "--project-directory", str(source.files[0].parent), "--file", "-"]
     command += ["--project-name", document["name"], "--ansi", "never", "build"]
-    variables = {**source.variables, **choose_context_variables()}
-    process = _run(command, variables, json.dumps(_replace_in_strings(document, "$", "$$")))
-    if process.returncode != 0:
-        lines = [line for line in (mask_secrets(process.stdout) + process.stderr).splitlines() if line.strip()]
+    environment = {**os.environ, **source.variables, **choose_context_variables(), **BUILD_VARIABLES}
+    with tempfile.TemporaryFile() as file:
+        file.write(json.dumps(_replace_in_strings(document, "$", "$$")).encode())
+        file.seek(0)
+        result = run_build_command(command, Path.cwd(), environment, file)
+    if result.problem:
+        lines = [line for line in mask_secrets("\n".join(result.last_lines)).splitlines() if line.strip()]
         last_lines = [line for line in lines if not LOG_LINE.match(line)][-BUILD_ERROR_LINE_COUNT:]
-        raise ClusterError("\n  ".join([f"the images of {source.label} could not be built:", *last_lines]))
+        heading = f"the images of {source.label} {IMAGE_NOT_BUILT}: Compose {result.problem}"
+        raise ClusterError("\n  ".join([heading, *last_lines]))
 
 
 def _run_config(source: ComposeSource, *options: str) -> subprocess.CompletedProcess[str]:
@@ -140,14 +147,10 @@ def _run_config(source: ComposeSource, *options: str) -> subprocess.CompletedPro
     return process
 
 
-def _run(
-    command: Sequence[str], variables: Mapping[str, str] | None = None, standard_input: str = ""
-) -> subprocess.CompletedProcess[str]:
+def _run(command: Sequence[str], variables: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, **(variables or {})}
     try:
-        process = subprocess.run(
-            command, input=standard_input, env=environment, capture_output=True, errors="replace", check=False
-        )
+        process = subprocess.run(command, input="", env=environment, capture_output=True, errors="replace", check=False)
     except OSError as error:
         raise ClusterError(f"{command[0]} cannot be started: {error.strerror}") from error
     process.stderr = mask_secrets(process.stderr)

@@ -19,8 +19,9 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource, build_images
 from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
+from splitbrain.harness.containers.image_builds import CACHE_MOUNT_NAMESPACE
 from splitbrain.harness.containers.image_cache import record_image_use
-from splitbrain.harness.containers.images import CACHE_MOUNT_NAMESPACE, Image, ProgressReporter
+from splitbrain.harness.containers.images import Image, ProgressReporter
 from splitbrain.harness.containers.store_image import DOCKERFILE_REPOSITORY
 
 BUILD_PROJECT_NAME = "splitbrain-build"

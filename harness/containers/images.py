@@ -1,17 +1,13 @@
-"""Looks up, builds and imports container images, and runs one-off commands in them."""
+"""Looks up and imports container images, and runs one-off commands in them."""
 
 from __future__ import annotations
 
 import hashlib
-import os
 import platform
-import re
 import secrets
-import subprocess
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 import msgspec
 from docker.errors import ImageNotFound
@@ -21,19 +17,13 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE, build_rootfs
 from splitbrain.harness.containers.docker_engine import (
     Engine,
-    choose_context_variables,
     format_engine_error,
     make_docker_labels_for_run,
     remove_container,
 )
-from splitbrain.harness.util.errors import IMAGE_NOT_BUILT
 
-ANSI_COLOUR_CODE = re.compile(r"\x1b\[[0-9;]*m")
-BUILD_PROGRESS_PREFIXES = (" --->", "Step ", "Removing ")
 MACHINES_BY_DOCKER_ARCHITECTURE = {"amd64": "x86_64", "arm64": "aarch64"}
 LARGE_IMAGE_MEGABYTES = 100
-# `RUN --mount=type=cache` often holds a build folder. This build argument keeps it apart from those of other revisions.
-CACHE_MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
 LABEL_PACKAGES = "splitbrain.packages"
 CONTAINER_PATH_VARIABLE = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -147,44 +137,3 @@ def import_rootfs_as_image(engine: Engine, tar_path: Path, tag: str, dockerfile_
             engine.api.import_image_from_data(file, repository=repository, tag=version, changes=list(dockerfile_lines))
     except RequestException as error:
         raise ClusterError(f"the Docker engine did not accept the image {tag}: {format_engine_error(error)}") from error
-
-
-def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
-    """Builds a Docker image. The keyword arguments are passed on to the Docker SDK.
-
-    If the build fails, raises `ClusterError` with the last part of the build's output.
-    """
-    output_lines: list[str] = []
-    error_lines: list[str] = []
-    try:
-        for event in engine.api.build(**build_options, tag=tag, rm=True, forcerm=True, decode=True):
-            output_lines += ANSI_COLOUR_CODE.sub("", str(event.get("stream", ""))).splitlines()
-            error_lines += str(event.get("errorDetail", {}).get("message") or event.get("error", "")).splitlines()
-    except RequestException as error:
-        raise ClusterError(f"the Docker engine did not build the image {tag}: {format_engine_error(error)}") from error
-    if not error_lines:
-        return
-    message = f"the image {tag} {IMAGE_NOT_BUILT}: {error_lines[-1]}"
-    step_output = [
-        line.strip() for line in output_lines if line.strip() and not line.startswith(BUILD_PROGRESS_PREFIXES)
-    ]
-    if step_output:
-        message += f"; before that: {' / '.join(step_output[-2:])}"
-    raise ClusterError(message)
-
-
-def build_image_with_buildkit(tag: str, dockerfile: Path) -> None:
-    """The SDK has only the legacy builder. Raises `ClusterError`."""
-    environment = {**os.environ, **choose_context_variables(), "DOCKER_BUILDKIT": "1"}
-    command = ["docker", "build", "--build-arg", f"{CACHE_MOUNT_NAMESPACE}={tag}"]
-    command += ["--tag", tag, "--file", str(dockerfile), str(dockerfile.parent)]
-    problem = f"{dockerfile} needs BuildKit, through the command `docker` with its plugin buildx"
-    try:
-        subprocess.run(command, env=environment, capture_output=True, errors="replace", check=True)
-    except OSError as error:
-        raise ClusterError(f"{problem}: install them") from error
-    except subprocess.CalledProcessError as error:
-        output = " ".join(line.strip() for line in error.stderr.strip().splitlines()[-3:])
-        if "did not complete successfully" in error.stderr:  # as BuildKit says of a step
-            raise ClusterError(f"the image {tag} {IMAGE_NOT_BUILT}: {output}") from error
-        raise ClusterError(f"{problem}, which failed: {output}") from error

@@ -24,12 +24,12 @@ from splitbrain.harness.bootstrap import extract_error_line, find_package_instal
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
 from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, create_client, format_engine_error
+from splitbrain.harness.containers.image_builds import build_image
 from splitbrain.harness.containers.image_cache import record_image_use
 from splitbrain.harness.containers.images import (
     LABEL_PACKAGES,
     MACHINES_BY_DOCKER_ARCHITECTURE,
     ProgressReporter,
-    build_image,
     compute_image_tag_for_debian_packages,
     ensure_image_from_debian_packages,
     get_docker_cpu_architecture,

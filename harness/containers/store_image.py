@@ -19,12 +19,11 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import Engine
+from splitbrain.harness.containers.image_builds import build_dockerfile
 from splitbrain.harness.containers.image_cache import record_image_use
 from splitbrain.harness.containers.images import (
     Image,
     ProgressReporter,
-    build_image,
-    build_image_with_buildkit,
     ensure_image_from_debian_packages,
     has_image,
     import_rootfs_as_image,
@@ -81,12 +80,7 @@ def _build_dockerfile_image(dockerfile: Path, report_progress: ProgressReporter,
         raise ClusterError(f"there is no {dockerfile}, which the adapter names as its `dockerfile`")
     report_progress(f"building the image of {dockerfile}")
     tag = f"{DOCKERFILE_REPOSITORY}:{hashlib.sha256(str(dockerfile).encode()).hexdigest()[:12]}"
-    try:
-        build_image(engine, tag, path=str(dockerfile.parent), dockerfile=dockerfile.name)
-    except ClusterError as error:
-        if "requires BuildKit" not in str(error):
-            raise
-        build_image_with_buildkit(tag, dockerfile)
+    build_dockerfile(engine, tag, dockerfile)
     record_image_use(engine, tag)
     return Image(resolve_image_id(engine, tag), f"of {dockerfile}")
 

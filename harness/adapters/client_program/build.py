@@ -11,8 +11,8 @@ import shlex
 import shutil
 
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
-from splitbrain.harness.adapters.preparation.build_command import run_build_command
 from splitbrain.harness.adapters.preparation.build_environment import make_environment, make_revision_environment
+from splitbrain.harness.process.build_command import run_build_command
 
 MAX_BUILD_OUTPUT_LINES = 30
 

@@ -19,13 +19,13 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.preparation.build_command import run_build_command
 from splitbrain.harness.adapters.preparation.build_environment import make_environment, make_revision_environment
 from splitbrain.harness.adapters.preparation.git.build_cache import SIZE_VARIABLE, BuildCache, CacheEntry, remove_folder
 from splitbrain.harness.adapters.preparation.git.checkout import BorrowingClone
 from splitbrain.harness.adapters.preparation.git.relocation import find_file_bound_to_path
 from splitbrain.harness.adapters.preparation.git.repository import WHOLE_FOLDER, Repository
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.process.build_command import run_build_command
 from splitbrain.harness.util.errors import CANNOT_BE_BUILT, UsageError
 
 __all__ = ["WHOLE_FOLDER", "BuiltSources", "FullDiskError", "Repository", "build_store_from_source"]

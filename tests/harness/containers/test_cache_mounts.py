@@ -1,17 +1,8 @@
 """The images of two revisions do not share the folders of `RUN --mount=type=cache`."""
 
-import subprocess
 from types import SimpleNamespace
 
 from splitbrain.harness.compose import service_images
-from splitbrain.harness.containers.images import build_image_with_buildkit
-
-
-def test_each_dockerfile_has_its_own_namespace(tmp_path, monkeypatch):
-    commands = []
-    monkeypatch.setattr(subprocess, "run", lambda command, **_: commands.append(command))
-    build_image_with_buildkit("splitbrain-built:1", tmp_path / "Dockerfile")
-    assert "--build-arg BUILDKIT_CACHE_MOUNT_NS=splitbrain-built:1" in " ".join(commands[0])
 
 
 def test_each_context_of_a_service_has_its_own_namespace(monkeypatch):

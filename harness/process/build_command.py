@@ -13,7 +13,7 @@ import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from splitbrain.harness.util.errors import UsageError
 
@@ -53,7 +53,13 @@ def read_build_limit_seconds() -> float:
     raise UsageError(f"{LIMIT_VARIABLE} is {text!r}; it must be a number of minutes, such as 30")
 
 
-def run_build_command(command: Sequence[str], folder: Path, environment: Mapping[str, str]) -> BuildResult:
+def describe_build_timeout(limit_seconds: float) -> str:
+    return f"was stopped after {limit_seconds:g} s (if it needs longer, set {LIMIT_VARIABLE})"
+
+
+def run_build_command(
+    command: Sequence[str], folder: Path, environment: Mapping[str, str], stdin: IO[bytes] | None = None
+) -> BuildResult:
     """A build is over when its command ends. A server that has detached itself, as Gradle's does, lives on.
 
     Raises `OSError` if the command cannot be started.
@@ -61,7 +67,7 @@ def run_build_command(command: Sequence[str], folder: Path, environment: Mapping
     limit_seconds = read_build_limit_seconds()
     read_fd, write_fd = os.pipe()
     try:
-        with _start_in_group(command, folder, environment, write_fd) as build:
+        with _start_in_group(command, folder, environment, stdin, write_fd) as build:
             output = _collect_output(build, read_fd, time.monotonic() + limit_seconds)
             status = build.returncode
     finally:
@@ -69,14 +75,13 @@ def run_build_command(command: Sequence[str], folder: Path, environment: Mapping
         os.close(write_fd)
     lines = output.decode(errors="replace").rstrip().splitlines()
     if status is None:
-        problem = f"was stopped after {limit_seconds:g} s (if it needs longer, set {LIMIT_VARIABLE})"
-        return BuildResult(problem, lines, has_timed_out=True)
+        return BuildResult(describe_build_timeout(limit_seconds), lines, has_timed_out=True)
     return BuildResult(f"ended with {status}" if status else None, lines)
 
 
 @contextlib.contextmanager
 def _start_in_group(
-    command: Sequence[str], folder: Path, environment: Mapping[str, str], output_fd: int
+    command: Sequence[str], folder: Path, environment: Mapping[str, str], stdin: IO[bytes] | None, output_fd: int
 ) -> Iterator[subprocess.Popen[bytes]]:
     null = subprocess.DEVNULL
     with subprocess.Popen(KEEPER, stdin=subprocess.PIPE, stdout=null, stderr=null, process_group=0) as keeper:
@@ -86,7 +91,7 @@ def _start_in_group(
                 command,
                 cwd=folder,
                 env=environment,
-                stdin=null,
+                stdin=stdin or null,
                 stdout=output_fd,
                 stderr=output_fd,
                 process_group=keeper.pid,

@@ -8,14 +8,14 @@ import threading
 
 import pytest
 
-from splitbrain.harness.adapters.preparation.build_command import (
+from splitbrain.harness.adapters.preparation.git_builds import BuildError, build_store_from_source
+from splitbrain.harness.process.build_command import (
     LIMIT_VARIABLE,
     MAX_OUTPUT_BYTES,
     limit_builds,
     read_build_limit_seconds,
     run_build_command,
 )
-from splitbrain.harness.adapters.preparation.git_builds import BuildError, build_store_from_source
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.store_clone import MAKE, build, commit_change, create_store
 
