@@ -3,7 +3,8 @@
 A node has *run away* if it has at least doubled since it began to serve, and either
 
 - has several times as much as any peer that has served, or
-- has grown step by step, by far more than the clients have sent.
+- has grown step by step, by far more than the clients have sent. That says nothing about the memory of a JVM, which
+  may only be filling a heap that it has never collected.
 
 That is an unexplained failure, so it is never retried or tolerated. It is no violation, since no store promises a size.
 """
@@ -14,7 +15,7 @@ from itertools import accumulate, pairwise
 
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.overruns import GIGABYTE, MEGABYTE, Overrun, Resource
+from splitbrain.harness.record.overruns import MEGABYTE, Overrun, Resource
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.units import SECOND
 
@@ -25,7 +26,6 @@ MIN_RISES = 3  # One allocation, as of a buffer pool or a log segment, is no lea
 RISE_FACTOR = 1.02
 # What a node may take without a leak. An operation may cost a few pages, and its value several copies.
 SLACK_BYTES = 30 * MEGABYTE
-HEAP_BYTES = 2 * GIGABYTE  # If the peers have grown alike, all may only be filling heaps that were never collected.
 BYTES_PER_OPERATION = 16_384
 COPIES_PER_VALUE = 10
 SLACK_PROCESSES = 100
@@ -58,8 +58,8 @@ def _explain_runaway(log: RunLog, overrun: Overrun, amounts: list[int]) -> str:
     peak = max((usage.amounts[name] for usage in overrun.history for name in peers), default=0)
     if peak and amounts[-1] >= PEER_FACTOR * peak:
         return f"while its peers needed at most {overrun.resource.format_amount(peak)}"
-    if peak and overrun.resource is Resource.MEMORY:
-        slack = HEAP_BYTES
+    if overrun.resource is Resource.MEMORY and node in overrun.lazy_heaps:
+        return ""
     peaks = accumulate((amount for amount in amounts if amount >= first_amounts.get(node, amounts[-1])), max)
     rises = sum(after > RISE_FACTOR * before for before, after in pairwise(peaks))
     is_unexplained = rises >= MIN_RISES and growth >= slack + _estimate_need(log, overrun.resource)

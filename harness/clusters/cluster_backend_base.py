@@ -108,6 +108,10 @@ class ClusterBackend:
         """Returns, by node, a file that it has written although other programs or runs may use it too."""
         return {}
 
+    def measure_layers(self, least_bytes: float) -> dict[str, int]:
+        """Returns, by node, what its container has written outside its mounts. It may miss `least_bytes`."""
+        return {}
+
     def restore_external_nodes(self) -> None:
         """Undoes all faults on nodes that run outside the harness. Raises `ClusterError` on failure.
 

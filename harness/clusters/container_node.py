@@ -256,6 +256,11 @@ class ContainerNodeRuntime:
             return set()
         return tree.descendant_pids(self.pid)
 
+    def measure_layer(self) -> int:
+        """Returns the size of the files that the container has changed. Raises `RequestException`."""
+        found = self._engine.api.containers(all=True, size=True, filters={"id": self._container_id or "none"})
+        return sum(container.get("SizeRw", 0) for container in found)
+
     def exit_status(self) -> int | None:
         return self._exit_status
 

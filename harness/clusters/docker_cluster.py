@@ -11,7 +11,8 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
+from contextlib import suppress
+from functools import cached_property, partial
 from pathlib import Path
 
 import msgspec
@@ -92,6 +93,7 @@ class DockerBackend(ClusterBackend):
         # Podman deletes a network's bridge when no container uses it. An idle placeholder container prevents that.
         self._placeholder_id: str | None = None
         self._routes: ClientRoutes | None = None
+        self._most_free_bytes = 0  # on the engine's disk
         self.no_disks_reason = self.no_routes_reason = find_seccomp_problem()
 
     def set_up_infrastructure(self, node_count: int) -> None:
@@ -213,6 +215,19 @@ class DockerBackend(ClusterBackend):
 
     def _build_client_routes(self) -> ClientRoutes:
         return ClientRoutes(self.bridge.subnet, str(self.folder / HOST_CONNECTIONS_FILE), host_ports=self.host_ports)
+
+    def measure_layers(self, least_bytes: float) -> dict[str, int]:
+        """The engine counts slowly, and includes the holes of sparse files. So what its disk has lost is a cap."""
+        with suppress(OSError, RequestException):
+            free_bytes = shutil.disk_usage(self._engine_folder).free
+            self._most_free_bytes = max(self._most_free_bytes, free_bytes)
+            if (lost_bytes := self._most_free_bytes - free_bytes) >= least_bytes:
+                return {each.node: min(lost_bytes, each.measure_layer()) for each in self.containers}
+        return {}
+
+    @cached_property
+    def _engine_folder(self) -> str:
+        return str(self.engine.info()["DockerRootDir"])
 
     def list_caveats(self) -> list[str]:
         if reason := self.no_routes_reason:

@@ -90,7 +90,7 @@ class LocalBackend(ClusterBackend):
         )
         self.starter = PrivateStarter(self._local_network, temporary_folder, own_folders, settings)
         self.temporary_folders = {"/tmp": temporary_folder}  # noqa: S108 - only a name
-        self._shared_files = SharedFileMonitor(self.starter.list_foreign_entries)
+        self._shared_files = SharedFileMonitor(self.starter)
         self.cleanup_stack.append(("stopping the monitor of shared files", self._shared_files.close))
         self.network = self._local_network.network
         self.is_relayed = isinstance(self._local_network, ProxyNetwork)

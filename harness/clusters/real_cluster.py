@@ -201,7 +201,7 @@ class RealCluster:
         self._startup = NodeStartup(self.nodes, self.topology, self.adapter.capabilities, self.backend)
         if self.backend.starts_nodes:
             budget = compute_budget(self.backend.folder)
-            self._watchdog = Watchdog(self.nodes, self.backend.temporary_folders, budget, self._abort)
+            self._watchdog = Watchdog(self.nodes, self.backend, budget, self._abort)
             self._cleanup_stack.append(("stopping the watchdog", self._watchdog.close))
         first_start.arm_crash_trap(self.backend.disks)
         if self.backend.disks:

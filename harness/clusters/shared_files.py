@@ -1,26 +1,28 @@
 """Finds nodes that write into those parts of the machine's /tmp or /dev/shm that a run could not hide.
 
-Such a node may have the data of an earlier run, or of the user's own server. What it has created itself is harmless.
+Such a node may have the data of an earlier run, or of the user's own server. What the run has created itself is
+harmless, unless another program writes it too, as a run that has begun at the same time does.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 import psutil
 
+from splitbrain.harness.clusters.temporary_folders import PrivateStarter
 from splitbrain.harness.process.ledger import TEMP_FOLDER_PREFIX
 
 INTERVAL_SECONDS = 1.0
 
 
 class SharedFileMonitor:
-    def __init__(self, list_foreign_entries: Callable[[], set[Path]]) -> None:
+    def __init__(self, starter: PrivateStarter) -> None:
         self.files: dict[str, str] = {}  # by node
-        self._list_foreign_entries = list_foreign_entries
+        self._starter = starter
         self._nodes: dict[str, Callable[[], set[int]]] = {}
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._look_until_closed, name="shared-files", daemon=True)
@@ -35,14 +37,29 @@ class SharedFileMonitor:
 
     def _look_until_closed(self) -> None:
         while not self._closing.wait(INTERVAL_SECONDS):
-            entries = self._list_foreign_entries()
-            for node, list_pids in list(self._nodes.items()) if entries else ():
-                for pid in () if node in self.files else list_pids():
-                    with suppress(psutil.Error, OSError):
-                        self._inspect_process(node, pid, entries)
+            foreign_entries, new_entries = self._starter.list_foreign_entries(), self._starter.list_new_entries()
+            if foreign_entries or new_entries:
+                self._look(foreign_entries, new_entries)
 
-    def _inspect_process(self, node: str, pid: int, entries: set[Path]) -> None:
-        for file in psutil.Process(pid).open_files():
-            is_written = file.mode != "r" and TEMP_FOLDER_PREFIX not in file.path
-            if is_written and not entries.isdisjoint((Path(file.path), *Path(file.path).parents)):
-                self.files[node] = file.path
+    def _look(self, foreign_entries: set[Path], new_entries: set[Path]) -> None:
+        pids = {node: list_pids() for node, list_pids in list(self._nodes.items())}
+        written = {node: _list_written_files(own) for node, own in pids.items() if node not in self.files}
+        files = set().union(*written.values())
+        shared = _select_files_within(foreign_entries, files)
+        if new_files := _select_files_within(new_entries, files):
+            # Ask again for the nodes' processes, which may have forked meanwhile.
+            others = set(psutil.pids()).difference(*(list_pids() for list_pids in list(self._nodes.values())))
+            shared |= new_files & _list_written_files(others)
+        self.files |= {node: str(min(own & shared)) for node, own in written.items() if own & shared}
+
+
+def _list_written_files(pids: Iterable[int]) -> set[Path]:
+    files = set()
+    for pid in pids:
+        with suppress(psutil.Error, OSError):
+            files |= {Path(file.path) for file in psutil.Process(pid).open_files() if file.mode != "r"}
+    return {file for file in files if TEMP_FOLDER_PREFIX not in str(file)}
+
+
+def _select_files_within(entries: set[Path], files: set[Path]) -> set[Path]:
+    return {file for file in files if not entries.isdisjoint((file, *file.parents))}

@@ -55,7 +55,7 @@ class PrivateStarter:
         own_paths = (PROJECT_ROOT, Path(sys.executable), Path(sys.base_prefix), cache_folder(), Path.cwd())
         self.reveal([*own_folders, *own_paths, *(Path(each) for each in sys.path if each)])
         self._own_entries = find_entries(own_folders)
-        self._earlier_entries = set() if self._mounts else {each for one in SHARED_FOLDERS for each in one.glob("*")}
+        self._earlier_entries = self._list_shared_entries()
         self.reveal(find_named_paths(settings))
 
     def list_foreign_entries(self) -> set[Path]:
@@ -63,6 +63,13 @@ class PrivateStarter:
         with self._lock:
             entries = (self._earlier_entries | self._revealed) - self._own_entries
         return {entry for entry in entries if not entry.name.startswith(TEMP_FOLDER_PREFIX)}
+
+    def list_new_entries(self) -> set[Path]:
+        """Returns the visible entries that this run or another program has created since the start."""
+        return self._list_shared_entries() - self._earlier_entries - self._own_entries
+
+    def _list_shared_entries(self) -> set[Path]:
+        return set() if self._mounts else {each for folder in SHARED_FOLDERS for each in folder.glob("*")}
 
     def start(
         self,

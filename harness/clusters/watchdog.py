@@ -6,17 +6,24 @@ a node really takes counts: neither reserved address space nor mapped files, and
 
 from __future__ import annotations
 
-import os
 import shutil
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-import psutil
-
 from splitbrain.harness.clusters.budget import Budget
+from splitbrain.harness.clusters.cluster_backend_base import ClusterBackend
+from splitbrain.harness.clusters.node_usage import (
+    ProcessUsage,
+    has_lazy_heap,
+    measure_folders,
+    measure_memory_files,
+    measure_memory_precisely,
+    measure_processes,
+)
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.record.overruns import Overrun, OverrunError, Resource, Usage
 from splitbrain.harness.util.units import SECOND
@@ -26,6 +33,7 @@ INTERVAL_SECONDS = 0.25
 RECOUNT_SHARE = 0.02
 RECOUNT_NS = 5 * SECOND
 MAX_SAMPLES = 200
+SHM = "/dev/shm"  # noqa: S108 - only a name
 
 Amounts = dict[str, int]
 
@@ -36,15 +44,15 @@ class Watchdog:
     def __init__(
         self,
         nodes: Mapping[str, ClusterNode],
-        temporary_folders: Mapping[str, Path],
+        backend: ClusterBackend,
         budget: Budget,
         on_error: Callable[[BaseException], None],
     ) -> None:
         self.error: OverrunError | None = None
-        self._nodes, self._budget, self._on_error = nodes, budget, on_error
+        self._nodes, self._backend, self._budget, self._on_error = nodes, backend, budget, on_error
         # The data may lie elsewhere, behind a link.
         self._folders = {name: [node.folder, (node.folder / "data").resolve()] for name, node in nodes.items()}
-        self._folders |= {name: [folder] for name, folder in temporary_folders.items()}
+        self._folders |= {name: [folder] for name, folder in backend.temporary_folders.items()}
         self._samples: dict[Resource, list[tuple[int, Amounts]]] = {resource: [] for resource in Resource}
         self._first_amounts: dict[Resource, Amounts] = {resource: {} for resource in Resource}
         self._free_bytes: dict[Path, int] = {}  # at the last count
@@ -65,15 +73,17 @@ class Watchdog:
 
     def _check(self) -> None:
         pids = {name: node.runtime.process_ids() for name, node in self._nodes.items()}
-        memory, threads = {}, {}
-        for name, own in pids.items():
-            memory[name], threads[name] = _measure_processes(own)
-        self._record(Resource.PROCESSES, threads)
-        if sum(memory.values()) > self._budget[Resource.MEMORY]:
-            memory = {name: sum(map(_measure_own_share, own)) for name, own in pids.items()}
-        self._record(Resource.MEMORY, memory)
+        usages = {name: measure_processes(own) for name, own in pids.items()}
+        self._record(Resource.PROCESSES, {name: usage.threads for name, usage in usages.items()})
+        memory = Counter({name: usage.private_bytes + usage.shared_bytes for name, usage in usages.items()})
+        unmapped = _measure_unmapped_files(pids, usages)
+        if memory.total() + unmapped.total() > self._budget[Resource.MEMORY]:
+            memory = Counter({name: measure_memory_precisely(own) for name, own in pids.items()})
+        self._record(Resource.MEMORY, {name: memory[name] + unmapped[name] for name in (*pids, SHM)})
         if self._is_recount_due():
-            self._record(Resource.DISK, {name: _measure_folders(own) for name, own in self._folders.items()})
+            layers = self._backend.measure_layers(RECOUNT_SHARE * self._budget[Resource.DISK])
+            files = {name: measure_folders(own) + layers.get(name, 0) for name, own in self._folders.items()}
+            self._record(Resource.DISK, files)
 
     def _is_recount_due(self) -> bool:
         free_bytes = {}
@@ -102,46 +112,17 @@ class Watchdog:
                 first_amounts.setdefault(name, amount)
         if sum(amounts.values()) > self._budget[resource]:
             history = [Usage(now_ns - at_ns, each) for at_ns, each in samples]
-            self.error = OverrunError(Overrun(resource, self._budget[resource], history, first_amounts))
+            lazy = [name for name, node in self._nodes.items() if has_lazy_heap(node.runtime.process_ids())]
+            self.error = OverrunError(Overrun(resource, self._budget[resource], history, first_amounts, lazy))
             raise self.error
 
 
-def _measure_processes(pids: Collection[int]) -> tuple[int, int]:
-    """Returns their anonymous memory, with shared pages counted for each, and the number of their threads."""
-    memory_bytes = threads = 0
-    for pid in pids:
-        with suppress(psutil.Error):
-            process = psutil.Process(pid)
-            memory_bytes += _measure_anonymous_bytes(process)
-            threads += process.num_threads()
-    return memory_bytes, threads
-
-
-def _measure_anonymous_bytes(process: psutil.Process) -> int:
-    memory = process.memory_info()
-    return int(memory.rss - memory.shared)
-
-
-def _measure_own_share(pid: int) -> int:
-    """Divides the pages that forked processes share among them. That is slow, and not allowed for another user's."""
-    amount = 0
-    with suppress(psutil.Error):
-        process = psutil.Process(pid)
-        amount = _measure_anonymous_bytes(process)
-        amount = min(amount, process.memory_full_info().pss)
-    return amount
-
-
-def _measure_folders(folders: Collection[Path]) -> int:
-    """A file with several names counts once."""
-    blocks_by_inode, pending = {}, list(dict.fromkeys(map(os.path.realpath, folders)))
-    seen = set(pending)
-    while pending:
-        with suppress(OSError), os.scandir(pending.pop()) as entries:
-            for entry in entries:
-                with suppress(FileNotFoundError):
-                    status = entry.stat(follow_symlinks=False)
-                    blocks_by_inode[status.st_dev, status.st_ino] = status.st_blocks
-                    if entry.is_dir(follow_symlinks=False) and entry.path not in seen:
-                        pending.append(entry.path)
-    return 512 * sum(blocks_by_inode.values())
+def _measure_unmapped_files(pids: Mapping[str, Collection[int]], usages: Mapping[str, ProcessUsage]) -> Counter[str]:
+    """Returns the memory that files take beyond their processes' pages. Local nodes share theirs, as `SHM`."""
+    files = {name: measure_memory_files(own) for name, own in pids.items()}
+    unmapped: Counter[str] = Counter()
+    for device, size in {device: size for own in files.values() for device, size in own.items()}.items():
+        users = [name for name, own in files.items() if device in own]
+        unmapped[users[0] if len(users) == 1 else SHM] += size
+    mapped = Counter({name: usage.shared_bytes for name, usage in usages.items()})
+    return unmapped - Counter({**mapped, SHM: mapped.total()})

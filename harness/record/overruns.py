@@ -36,6 +36,7 @@ class Overrun(msgspec.Struct, frozen=True):
     budget: int
     history: list[Usage]  # The last one has exceeded the budget.
     first_amounts: dict[str, int]  # of the nodes that have served, when they began to
+    lazy_heaps: list[str] = []  # the nodes whose runtime lets garbage fill a large part of the machine
 
     @property
     def node(self) -> str:

@@ -9,10 +9,9 @@ from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_run import ScriptedRun
 
 LEAK = [20, 100, 200, 300, 400]
-LARGE_LEAK = [10 * each for each in LEAK]
 
 
-def make_run(folder, megabytes, served=("n1", "n2"), resource=Resource.MEMORY):
+def make_run(folder, megabytes, served=("n1", "n2"), resource=Resource.MEMORY, lazy_heaps=()):
     history = [
         Usage((len(megabytes["n1"]) - 1 - index) * SECOND, dict(zip(megabytes, amounts, strict=True)))
         for index, amounts in enumerate(
@@ -21,7 +20,7 @@ def make_run(folder, megabytes, served=("n1", "n2"), resource=Resource.MEMORY):
     ]
     run = ScriptedRun(folder)
     first_amounts = {node: history[0].amounts[node] for node in served}
-    run.log.machine.overrun = Overrun(resource, 400 * MEGABYTE, history, first_amounts)
+    run.log.machine.overrun = Overrun(resource, 400 * MEGABYTE, history, first_amounts, list(lazy_heaps))
     return run
 
 
@@ -36,8 +35,7 @@ def list_signatures(run):
         (LEAK, [20] * 5, ("n1", "n2"), True),
         ([20, 400], [20, 20], ("n1", "n2"), True),
         (LEAK, LEAK, ("n1",), True),
-        (LEAK, LEAK, ("n1", "n2"), False),  # They may be filling their heaps.
-        (LARGE_LEAK, LARGE_LEAK, ("n1", "n2"), True),
+        (LEAK, LEAK, ("n1", "n2"), True),
         (LEAK, [20] * 5, ("n2",), True),  # in its recovery
         (LEAK, [20] * 5, (), False),  # It has only started first.
         ([20, 20, 250, 250], [20, 20, 250, 250], ("n1", "n2"), False),
@@ -48,6 +46,11 @@ def list_signatures(run):
 def test_only_a_runaway_is_a_failure(tmp_path, first, second, served, is_failure):
     run = make_run(tmp_path, {"n1": first, "n2": second}, served)
     assert list_signatures(run) == ["liveness/growth/memory" if is_failure else "trouble/budget"]
+
+
+@pytest.mark.parametrize("peer, signature", [(LEAK, "trouble/budget"), ([20] * 5, "liveness/growth/memory")])
+def test_heap_of_a_jvm_is_compared_only_with_its_peers(tmp_path, peer, signature):
+    assert list_signatures(make_run(tmp_path, {"n1": LEAK, "n2": peer}, lazy_heaps=["n1", "n2"])) == [signature]
 
 
 def test_growth_that_the_data_explains_is_no_failure(tmp_path):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.clusters import shared_files
 from splitbrain.harness.clusters.temporary_folders import PrivateStarter, find_entries, find_named_paths
 from splitbrain.harness.net.local_network import NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.util.errors import HostError
@@ -113,6 +114,20 @@ def test_correct_store_with_its_data_in_tmp_is_not_accused(splitbrain, tmp_path,
     else:
         assert result["outcome"] == "inconclusive"
         assert {finding["rule"] for finding in result["findings"]} == {"shared-files"}
+
+
+@pytest.mark.parametrize("is_written_by_another", [True, False])
+def test_new_file_in_tmp_is_shared_if_another_program_writes_it(tmp_path, monkeypatch, is_written_by_another):
+    monkeypatch.setattr(shared_files, "INTERVAL_SECONDS", 600)
+    starter = PrivateStarter(None, tmp_path, [tmp_path], [])
+    with (
+        tempfile.NamedTemporaryFile(dir="/tmp") as file,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file) as node,
+        closing(shared_files.SharedFileMonitor(starter)) as monitor,
+    ):
+        monitor.watch("n1", lambda: {node.pid} if is_written_by_another else {node.pid, os.getpid()})
+        monitor._look(set(), starter.list_new_entries())
+        assert monitor.files == ({"n1": file.name} if is_written_by_another else {})
 
 
 def test_named_file_of_the_user_is_only_copied(tmp_path):

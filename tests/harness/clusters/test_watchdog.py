@@ -2,13 +2,16 @@
 
 import json
 import os
+import shutil
+import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
-from splitbrain.harness.clusters import budget
-from splitbrain.harness.clusters.watchdog import _measure_folders
+from splitbrain.harness.clusters import budget, container_node
+from splitbrain.harness.clusters.node_usage import has_lazy_heap, measure_folders
 from splitbrain.harness.record.overruns import GIGABYTE, Resource
 from splitbrain.harness.reports.charts import build_charts
 from splitbrain.harness.reports.run_loader import read_run
@@ -32,6 +35,8 @@ def small_budget(monkeypatch):
         ("leak", "memory", "local"),
         pytest.param("flood", "disk", "local", marks=pytest.mark.thorough),
         pytest.param("threads", "processes", "local", marks=pytest.mark.thorough),
+        pytest.param("shared", "memory", "local", marks=pytest.mark.thorough),
+        pytest.param("tmp", "memory", "docker", marks=[pytest.mark.thorough, pytest.mark.docker]),
         pytest.param("leak", "memory", "docker", marks=[pytest.mark.thorough, pytest.mark.docker]),
         pytest.param("flood", "disk", "docker", marks=[pytest.mark.thorough, pytest.mark.docker]),
     ],
@@ -44,6 +49,44 @@ def test_runaway_node_is_stopped_and_named(splitbrain, tmp_path, habit, resource
     rows = build_charts(read_run(Path(result["run"])))["growth"]["datasets"]["growth"]
     assert max(rows, key=lambda row: row["used"])["node"] == "n1"
     assert reanalyze_run(Path(result["run"])).current.metadata["outcome"] == "inconclusive"
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.usefixtures("small_budget", "without_reports")
+def test_files_in_shared_memory_count(splitbrain, tmp_path):
+    if subprocess.run(["unshare", "-Urmn", "true"], check=False).returncode:
+        pytest.skip("this machine allows no namespaces")
+    (finding,) = run_unruly_store(splitbrain, tmp_path, "habit=shm", nodes=2)["findings"]
+    assert finding["rule"] == "growth/memory"
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.docker
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can write to the container's top folder")
+@pytest.mark.usefixtures("small_budget", "without_reports")
+def test_files_in_a_containers_own_layer_count(splitbrain, tmp_path, monkeypatch):
+    choose_options = container_node._choose_default_options
+
+    def choose_writable_root(spec):  # as a Compose service has
+        options = choose_options(spec)
+        return replace(options, host={**options.host, "read_only": False, "tmpfs": {}})
+
+    monkeypatch.setattr(container_node, "_choose_default_options", choose_writable_root)
+    (finding,) = run_unruly_store(splitbrain, tmp_path, "habit=layer", nodes=2, cluster="docker")["findings"]
+    assert (finding["rule"], finding["node"]) == ("growth/disk", "n1")
+
+
+@pytest.mark.skipif(not shutil.which("javac"), reason="needs a JDK")
+def test_jvm_has_a_lazy_heap_and_python_has_not(tmp_path):
+    (source := tmp_path / "Wait.java").write_text(
+        "class Wait { public static void main(String[] a) throws Exception { System.out.println(); System.in.read(); }}"
+    )
+    with subprocess.Popen(["java", source], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as java:
+        java.stdout.readline()
+        assert has_lazy_heap({os.getpid(), java.pid})
+    assert not has_lazy_heap({os.getpid()})
 
 
 @pytest.mark.slow
@@ -100,4 +143,4 @@ def test_file_counts_once_with_its_blocks(tmp_path):
     (data / "segment").write_bytes(os.urandom(10**6))
     (data / "snapshot").hardlink_to(data / "segment")
     os.truncate(data / "segment", GIGABYTE)
-    assert 10**6 <= _measure_folders([tmp_path, data]) < 1.5 * 10**6
+    assert 10**6 <= measure_folders([tmp_path, data]) < 1.5 * 10**6

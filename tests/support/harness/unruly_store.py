@@ -15,6 +15,7 @@ from pathlib import Path
 
 MEGABYTE = 10**6
 MAX_STEPS = 40
+HOARDS = {"shm": "/dev/shm/hoard", "tmp": "/tmp/hoard", "layer": "/hoard"}
 
 
 def misbehave(habit, has_requests):
@@ -27,6 +28,12 @@ def misbehave(habit, has_requests):
     for _ in range(MAX_STEPS):
         if habit == "leak":
             hoard.append(b"x" * 10 * MEGABYTE)
+        elif habit == "shared":
+            hoard.append(mmap.mmap(-1, 10 * MEGABYTE))
+            hoard[-1].write(b"x" * 10 * MEGABYTE)
+        elif habit in HOARDS:
+            with Path(HOARDS[habit]).open("ab") as file:
+                file.write(b"x" * 10 * MEGABYTE)
         elif habit == "flood":
             print("x" * 5 * MEGABYTE, flush=True)
         elif habit == "threads":
@@ -78,7 +85,7 @@ class UnrulyStore(System):
     workloads = ("read-write",)
     time_scale = 1.5
     settings = {  # noqa: RUF012
-        "habit": ("none", "leak", "flood", "threads", "large", "reserve"),
+        "habit": ("none", "leak", "flood", "threads", "large", "reserve", "shared", *HOARDS),
         "listen": "",
         "journal": "journal",
         "stray_port": 0,  # of localhost, to which each write also connects
