@@ -5,8 +5,8 @@
     # ///
 
 See https://packaging.python.org/en/latest/specifications/inline-script-metadata/. The folder comes first on `sys.path`,
-but only in the processes that run the adapter. A protocol client's libraries get the tested versions of its lock file.
-Nothing is installed if Splitbrain's own environment has suitable versions of everything.
+but only in the processes that run the adapter. The libraries of protocol clients and of shipped adapters get the tested
+versions of their lock files. Nothing is installed if Splitbrain's own environment has suitable versions of everything.
 """
 
 from __future__ import annotations
@@ -34,6 +34,14 @@ from splitbrain.harness.util.text_files import read_python_source
 SCRIPT_BLOCK = re.compile(r"(?m)^# /// script$\s(?P<content>(?:^#(?:| .*)$\s)+)^# ///$")
 PROJECT_ROOT = Path(__file__).resolve().parents[3]
 LOCKS_FOLDER = PROJECT_ROOT / "requirements" / "protocols"
+LOCK_BY_LIBRARY = {
+    **PROTOCOL_BY_LIBRARY,
+    "pymysql>=1.1": "mariadb",
+    "nats-py>=2.9": "nats",
+    "pysyncobj>=0.3.17": "pysyncobj",
+    "aiormq>=7": "rabbitmq",
+    "kazoo>=2.11": "zookeeper",
+}
 LOCKED_VERSION = re.compile(r"(?m)^(\w\S*==.*) \\$")
 
 LogMessage = Callable[[str], None]
@@ -81,8 +89,7 @@ def install_libraries(dependencies: list[str], needed_by: str, print_message: Lo
         return ""
     if installed := find_installed_libraries(dependencies):
         return str(installed[0].locate_file(""))
-    protocols = [PROTOCOL_BY_LIBRARY[library] for library in dependencies if library in PROTOCOL_BY_LIBRARY]
-    locks = [LOCKS_FOLDER / f"{protocol}.lock" for protocol in protocols]
+    locks = [LOCKS_FOLDER / f"{LOCK_BY_LIBRARY[each]}.lock" for each in dependencies if each in LOCK_BY_LIBRARY]
     pins = [pin for lock in locks for pin in LOCKED_VERSION.findall(lock.read_text(encoding="utf-8"))]
     # Requirements can depend on the patch release: redis needs async-timeout only before Python 3.11.3.
     cache_key = f"{sys.version_info[:3]} {sorted([*dependencies, *pins])}"
@@ -90,7 +97,7 @@ def install_libraries(dependencies: list[str], needed_by: str, print_message: Lo
     if os.path.isdir(folder):  # noqa: PTH112 - `Path.is_dir` raises if the cache is not accessible.
         return str(folder)
     print_message(f"installing {', '.join(dependencies)} for {needed_by}")
-    if len(protocols) == len(dependencies):
+    if len(locks) == len(dependencies):
         error = _install_into(folder, ["--require-hashes", *(f"--requirement={lock}" for lock in locks)])
     else:
         error = _install_into(folder, [*dependencies, *pins])

@@ -6,6 +6,8 @@ Two variants test common uses with weaker guarantees: serializable reads, and et
 from __future__ import annotations
 
 import json
+import re
+import subprocess
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -58,6 +60,17 @@ VARIABLES = {
     "pre_vote": "ETCD_PRE_VOTE",
     "progress_interval": "ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL",
 }
+# etcd 3.7 knows only the names without EXPERIMENTAL, and 3.6 refuses to get both.
+FIRST_VERSION_WITHOUT_EXPERIMENTAL = (3, 7)
+
+
+def has_experimental_variables(program: str) -> bool:
+    """Returns True if the program does not tell its version."""
+    with suppress(OSError, subprocess.TimeoutExpired):
+        output = subprocess.run([program, "--version"], capture_output=True, check=False, timeout=60).stdout
+        if version := re.search(rb"etcd Version: (\d+)\.(\d+)", output):
+            return tuple(map(int, version.groups())) < FIRST_VERSION_WITHOUT_EXPERIMENTAL
+    return True
 
 
 def error_message(response: HttpResponse) -> str:
@@ -110,11 +123,15 @@ class Etcd(BasicOperations, SupportsWatch):
 
     def prepare(self) -> Mapping[str, Any]:
         variables = {VARIABLES[name]: str(self.settings[name]) for name in VARIABLES if self.settings.get(name)}
+        resolved = resolve_store_executable_path(self.settings)
+        program = {**self.settings, **resolved}.get("program", "etcd")
+        if variables and self.settings.get("cluster") == "local" and not has_experimental_variables(program):
+            variables = {name.replace("_EXPERIMENTAL", ""): value for name, value in variables.items()}
         if variables and callable(self.environment):
             raise TypeError(f"the method `environment` of {type(self).__name__} has to set {', '.join(variables)}")
         if variables:
             self.environment = {**self.environment, **variables}
-        return resolve_store_executable_path(self.settings)
+        return resolved
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         members = ",".join(f"{member.name}=http://{member.host}:{PEER_PORT}" for member in nodes)
@@ -254,7 +271,3 @@ class EtcdLock(Etcd):
             self.call(node, "lock/unlock", {"key": lock})
         finally:
             is_released.set()
-
-
-# Subclasses that were written for earlier releases may import this name.
-text = to_base64

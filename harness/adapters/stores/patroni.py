@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["psycopg[binary]>=3.1"]
+# dependencies = ["psycopg[binary]>=3.2,<4"]
 # ///
 """The adapter for PostgreSQL with Patroni: registers with compare-and-set, lists and transactions.
 
@@ -91,16 +91,6 @@ class Patroni(OptionalVariedSql):
     # Operations on one key rely on the sessions' default level, read committed, so every transaction needs a BEGIN.
     sql_dialect = replace(POSTGRESQL, styles=[style for style in POSTGRESQL.styles if not style.autocommits])
     _harmless_requests = HARMLESS_SQL_REQUESTS
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        """Makes the clients of a subclass connect as the superuser, unless the subclass sets `database_user`.
-
-        Subclasses that were written for release 0.2.0 could break with an ordinary user. They may need the superuser's
-        rights. Or they may override `begin`, which creates the ordinary user, so that this user would not even exist.
-        """
-        super().__init_subclass__(**kwargs)
-        if not any("database_user" in vars(base) for base in cls.__mro__ if base is not Patroni):
-            cls.database_user = SUPERUSER
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         timing = {name: int(self.settings[name]) for name in ("ttl", "loop_wait", "retry_timeout")}
@@ -227,7 +217,3 @@ class Patroni(OptionalVariedSql):
             raise NotDone(error) from error
         except errors.LockNotAvailable as error:
             raise RolledBack(error) from error
-
-
-# Subclasses that were written for earlier releases may import this name.
-LONGER = APPEND_STATEMENT

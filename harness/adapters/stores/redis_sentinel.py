@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["redis>=5"]
+# dependencies = ["redis>=5,<9"]
 # ///
 """The adapter for Redis with a sentinel on each node: registers with compare-and-set, and lists.
 
@@ -146,8 +146,3 @@ class RedisMinReplicas(RedisSentinel):
     """Redis with `min-replicas-to-write`: a primary rejects writes once it has had no replica for a second."""
 
     server_settings = (*RedisSentinel.server_settings, "min-replicas-to-write 1", "min-replicas-max-lag 1")
-
-
-# Subclasses that were written for earlier releases may import these names.
-PATIENCE = SOCKET_TIMEOUT_SECONDS
-SWAP = CAS_SCRIPT

@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["kazoo>=2.10"]
+# dependencies = ["kazoo>=2.11"]
 # ///
 """The adapter for ZooKeeper, through kazoo: registers with compare-and-set, and lists as sequential child znodes.
 
@@ -216,7 +216,8 @@ class ZooKeeper(System, SupportsLocalState):
     def connect(self, node: Node, nodes: Sequence[Node]) -> KazooClient:
         deadline = time.monotonic() + node.seconds
         await_quorum(node, deadline)
-        client = ZooKeeperClient(node.address, timeout=SESSION_SECONDS, connection_retry={"max_tries": 0})
+        # The first attempt counts. With further ones, kazoo would queue requests without a timeout.
+        client = ZooKeeperClient(node.address, timeout=SESSION_SECONDS, connection_retry={"max_tries": 1})
         client.start(max(deadline - time.monotonic(), PROBE_INTERVAL_SECONDS))
         return client
 
