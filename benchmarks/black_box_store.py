@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from splitbrain.systems import Doubt, Node, NotDone, System, ask
+from splitbrain.systems import Node, NotDone, OutcomeUnknown, System, http_request
 
 ROOT = Path(__file__).resolve().parents[1]
 PEER_PORT = 7002
@@ -27,7 +27,7 @@ def key_path(key: str) -> str:
 
 class BlackBoxStore(System):
     port = 7001
-    repeats = True  # updates carry an Idempotency-Key
+    deduplicates_retries = True  # updates carry an Idempotency-Key
     environment: Mapping[str, str] = {"PYTHONPATH": str(ROOT)}
 
     def __init__(self) -> None:
@@ -47,8 +47,8 @@ class BlackBoxStore(System):
         }
         return [sys.executable, "-P", "-m", "raftnode", *(word for option in options.items() for word in option)]
 
-    def leads(self, node: Node) -> int:
-        status = ask(node, "GET", "/status").json
+    def is_leader(self, node: Node) -> int:
+        status = http_request(node, "GET", "/status").json
         return int(status["term"]) if status["role"] == "leader" else 0
 
     def read(self, node: Node, key: str) -> Any:
@@ -85,7 +85,7 @@ class BlackBoxStore(System):
         self, node: Node, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
     ) -> Any:
         """Returns the response's body, or None if the key is missing or a compare-and-set met another value."""
-        response = ask(node, method, path, body, headers)
+        response = http_request(node, method, path, body, headers)
         content = response.json
         if response.status == 200:
             return content
@@ -94,7 +94,7 @@ class BlackBoxStore(System):
             return None
         if code == "unknown-session":
             self.sessions.pop(node.client, None)
-            raise Doubt(code)  # under a new session, a retry could be applied a second time
+            raise OutcomeUnknown(code)  # under a new session, a retry could be applied a second time
         if not content["definite"]:
             raise OSError(code)
         is_worth_retrying = method == "GET" or response.status in {307, 503}

@@ -56,37 +56,34 @@ import sys
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from .explain import rules
+from .explain import rules as rules
 
 if TYPE_CHECKING:
     from .budget import Budget
-    from .check import Interrupted, check
+    from .check import Interrupted as Interrupted
+    from .check import check
     from .history import History, HistoryError, Op
-    from .ignored_input import Ignored
+    from .ignored_input import Ignored as Ignored
     from .models.base import Model, ModelError
-    from .models.catalog import MODELS, make_model
+    from .models.catalog import MODELS as MODELS
+    from .models.catalog import make_model
     from .recorder import HistoryWriter
-    from .scheduling.scheduler import Progress
+    from .scheduling.scheduler import Progress as Progress
     from .streaming import Checker
     from .verdict import Verdict
 
 __all__ = [
-    "MODELS",
     "Budget",
     "Checker",
     "History",
     "HistoryError",
     "HistoryWriter",
-    "Ignored",
-    "Interrupted",
     "Model",
     "ModelError",
     "Op",
-    "Progress",
     "Verdict",
     "check",
     "make_model",
-    "rules",
 ]
 
 _MODULE_BY_NAME = {

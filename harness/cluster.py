@@ -67,7 +67,6 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # True if a user-defined workload declares this operation as a read. Users choose the names of their operations, so
     # the name alone does not show this.
     is_declared_read: bool = False
-    is_namesake: bool = False  # a user's own operation with a name such as `ordered-put`
 
 
 class OperationAttempt(msgspec.Struct, frozen=True):

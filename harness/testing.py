@@ -242,9 +242,6 @@ class ClusterUnderTest:
             raise NotDone(message)
         raise Unknown(message)
 
-    # Earlier releases called this method `ask`.
-    ask = invoke
-
     def _submit_and_wait(self, worker: Worker, preferred_node: str, timeout_ns: int) -> Completion:
         future: Future[Completion] = Future()
         self._pending_operations[worker.op_id] = future

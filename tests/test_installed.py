@@ -170,21 +170,8 @@ def test_run_writes_to_the_working_directory_and_imports_nothing_from_it(
 
 @pytest.mark.thorough
 @pytest.mark.slow
-def test_top_level_aliases_give_the_same_classes(installed_python: Path, tmp_path: Path) -> None:
-    script = """
-import checker, raftnode.client, splitbrain.checker, splitbrain.raftnode.client
-from checker.history import History
-from checker.models.registers import Register
-assert checker.check(History.from_events([]), Register()).verdict == "valid"
-assert checker.models.registers.Register is Register
-assert checker.History is History is splitbrain.checker.History
-assert checker.check is splitbrain.checker.check
-assert raftnode.client.Client is splitbrain.raftnode.client.Client
-"""
-    process = run_installed_package(installed_python, tmp_path, "-c", script)
-    assert (process.returncode, process.stderr) == (0, "")
+def test_node_starts_under_its_own_name(installed_python: Path, tmp_path: Path) -> None:
     assert '"wire"' in run_installed_package(installed_python, tmp_path, "-m", "raftnode", "--formats").stdout
-    assert "--follow" in run_installed_package(installed_python, tmp_path, "-m", "checker", "--help").stdout
 
 
 @pytest.mark.thorough

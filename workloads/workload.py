@@ -12,7 +12,6 @@ import msgspec
 from splitbrain.checker import Model, make_model
 from splitbrain.checker.user_models import is_model_file_path, load_model
 from splitbrain.workloads.adapter_checks import AdapterCheck, Script, UpdateProbe
-from splitbrain.workloads.earlier_keywords import EarlierKeywords
 from splitbrain.workloads.generator import Binder, Generator, Op, is_read
 from splitbrain.workloads.healed_cluster import HealedCluster
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD, MODEL_NAME, UserInvariants
@@ -22,8 +21,6 @@ from splitbrain.workloads.request_kinds import select_request_kinds
 
 # These data models treat a key as a register: a read returns one value, which some client must have written.
 REGISTER_MODELS = frozenset({"register", "cas-register", "key-value", "kv"})
-# A required field needs a default, since it or a field before it may be given under an earlier keyword.
-_REQUIRED: Any = msgspec.UNSET
 
 
 class FinalPhase:
@@ -50,19 +47,19 @@ class FinalPhase:
         """Runs only if all faults have healed and all nodes have served the final reads."""
 
 
-class Workload(EarlierKeywords, frozen=True):
+class Workload(msgspec.Struct, frozen=True):
     """Describes a workload: the operations that clients send, and the model that checks each key's history."""
 
     name: str
     model: str
     """The name of a model in `checker/models/catalog.py`, or `FILE.py:Name` for a user-defined model."""
-    description: str = _REQUIRED
+    description: str
     """A one-line description for `splitbrain list workloads`."""
-    kinds: tuple[str, ...] = _REQUIRED
+    kinds: tuple[str, ...]
     """The names (`Op.f`) of the operations that the generator creates. A run passes only if each got a response."""
-    generator: Callable[[int], Generator] = _REQUIRED
+    generator: Callable[[int], Generator]
     """Creates the generator from a seed."""
-    update: str = _REQUIRED
+    update: str
     """The operation, one of `kinds`, that the harness sends to check that a healed cluster accepts updates again."""
     key: str = ""
     """The key on which the harness sends the operation `update`. If this is empty, a dedicated key is used."""
@@ -125,10 +122,6 @@ class Workload(EarlierKeywords, frozen=True):
     """Whether a read must see one consistent state of several keys. For built-in ones only."""
 
     def __post_init__(self) -> None:
-        self._merge_earlier_keywords(_DEFAULTS)
-        for name in _DEFAULTS:
-            if getattr(self, name) is _REQUIRED:
-                raise TypeError(f"Missing required argument {name!r}")
         if isinstance(cast("object", self.final_phase), FinalPhase):
             raise TypeError("final_phase must be the class, not an instance of it: remove the ()")
 
@@ -205,9 +198,3 @@ class Workload(EarlierKeywords, frozen=True):
         """Returns the reads that show the effect of these updates. A queue or a lock has none."""
         ops = self.final_ops((update.key, update.value) for update in updates)
         return [op for op in ops if self.is_read(op.f, op.value)]
-
-
-_DEFAULTS = {
-    field.name: field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-    for field in msgspec.structs.fields(Workload)
-}

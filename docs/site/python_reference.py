@@ -36,7 +36,7 @@ MODULE_PAGES = {
         ),
     ),
     # mkdocstrings would leave out `check`, because a module has the same name.
-    "checker": ModulePage("Histories, models and verdicts", ("checker", "checker.check.check", "checker.rules")),
+    "checker": ModulePage("Histories, models and verdicts", ("checker", "checker.check.check")),
     "testing": ModulePage(
         "pytest's fixtures and assertions",
         (

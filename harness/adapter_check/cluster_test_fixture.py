@@ -136,7 +136,7 @@ class CheckFixture:
 
     def has_methods(self, *methods: str) -> bool:
         names = {method.replace("-", "_") for method in methods}
-        unused = {*self.capabilities.namesake_methods, *list_unpromised_requests(self.capabilities.consistency_model)}
+        unused = set(list_unpromised_requests(self.capabilities.consistency_model))
         return names.issubset(self.capabilities.methods) and names.isdisjoint(unused)
 
     def scale_timeout(self, seconds: float) -> float:

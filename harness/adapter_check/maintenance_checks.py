@@ -89,7 +89,7 @@ def check_local_state_has_written_keys(fixture: CheckFixture, collector: Finding
     """Checks that the written keys appear in each node's copy of the data, as the adapter's `local_state` returns it.
 
     Each node gets some time to catch up. A problem only adds a note to the report and does not fail the adapter,
-    because an older adapter may have an unrelated method called `local_state`.
+    because a node that lacks a key may be a bug of the store, which the run should judge.
     """
     keys = {key for _, key, _ in _write_sample_data(fixture)}
     operator = fixture.cluster.context.admin

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, TypeAlias, overl
 
 import msgspec
 
-from splitbrain.harness.adapters.declarations.aliases import alias_renamed_members, copy_attribute_to_alias
 from splitbrain.harness.adapters.declarations.roles import Role
 from splitbrain.harness.adapters.http_connection import HttpConnection, parse_headers_if_raw
 from splitbrain.harness.adapters.protocols.declaration import MaybeAwaitable, declaration_only
@@ -174,8 +173,7 @@ class Position:
 def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Node], object]:
     """Decorates an adapter's method `ready(node)`, so that a node counts as started only once `ready` returns true.
 
-    The name alone is not enough, because an older adapter may have an unrelated method called `ready`. The decorator is
-    optional for an adapter that declares several kinds of nodes (`roles`): its `ready` method is always used.
+    An adapter with `roles` or `compose` needs no decorator: its method `ready` is always used.
     """
     method.is_readiness_check = True  # type: ignore[attr-defined]
     return method
@@ -198,8 +196,6 @@ class System:
     The methods for operations get the result of `connect` as their first argument, and may be `async`. Any exception
     means that the outcome is unknown. Only `NotDone` or a failed `connect` means that the operation did not take
     effect. Neither these methods nor the libraries that they call may retry a request.
-
-    Some methods and attributes also have an earlier name: see `declarations/aliases.py`.
     """
 
     port: int = 8000
@@ -285,12 +281,11 @@ class System:
     result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
     `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
-    # The following attributes are optional. They have no default values here, because a default could clash with an
-    # older adapter that already uses the same name for something else.
+    # The following attributes are optional.
     roles: Mapping[str, Role]
     """The different kinds of nodes, if they are not all alike: {"db": Role(port=5432), "app": Role(count=2)}."""
     faults: str
-    """The default of `--faults`, such as "kill:cache,pause:app". Only an adapter with `roles` can declare it."""
+    """The default of `--faults`, such as "kill:cache,pause:app"."""
     varied: Mapping[str, Sequence[Any]]
     """The settings that a run with `--faults chaos` randomizes, each with its candidate values.
 
@@ -336,18 +331,6 @@ class System:
         elements = SupportsList.elements
         transact = SupportsTransactions.transact
         is_leader = SupportsLeader.is_leader
-
-    def __init_subclass__(cls, **kwargs: Any) -> None:
-        super().__init_subclass__(**kwargs)
-        alias_renamed_members(cls)
-
-    # Hide `__setattr__` from mypy. If a class defines that method, mypy allows assignments to any attribute name, and
-    # would no longer catch misspelled ones.
-    if not TYPE_CHECKING:
-
-        def __setattr__(self, name: str, value: object) -> None:
-            super().__setattr__(name, value)
-            copy_attribute_to_alias(self, name, value)
 
     def command(self, node: Node, nodes: AllNodes) -> Sequence[object]:
         """Returns the command line that starts or restarts a node. Configuration files belong in `node.data`."""
@@ -395,9 +378,6 @@ class System:
                 update(client, key, value)
                 completed_steps.append((kind, key, value))
         return completed_steps
-
-
-alias_renamed_members(System)
 
 
 class HttpResponse:
@@ -581,10 +561,3 @@ def close_http_connection(node: Node) -> None:
     """Makes this thread's next `http_request` to the node use a new connection."""
     if connection := getattr(_thread_state, "connections", {}).pop((node.host, node.port), None):
         connection.close()
-
-
-# These aliases exist so that adapters written for earlier releases keep working.
-Answer = HttpResponse
-Differs = CasMismatch
-Doubt = OutcomeUnknown
-ask = http_request

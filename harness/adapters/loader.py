@@ -27,27 +27,20 @@ from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.client_program.build import ClientProgramError, build_client_program
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.declarations import optional_attributes
-from splitbrain.harness.adapters.declarations.aliases import (
-    CURRENT_NAMES,
-    EARLIER_NAMES,
-    alias_renamed_members,
-    get_member_by_any_alias,
-    member_name_used_by_adapter,
-)
 from splitbrain.harness.adapters.declarations.compose import ComposeDeclaration, is_port_list, read_compose_declaration
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultDeclaration
+from splitbrain.harness.adapters.declarations.former_names import advise_on_former_name, describe_former_members
 from splitbrain.harness.adapters.declarations.misspellings import describe_misspelled_attributes
 from splitbrain.harness.adapters.declarations.protocol_client import (
     CLIENTS_PACKAGE,
     ProtocolDeclaration,
     read_protocol_declaration,
 )
-from splitbrain.harness.adapters.declarations.reserved_names import list_namesake_methods
 from splitbrain.harness.adapters.declarations.roles import (
     RoleDefaults,
     RoleError,
     assign_node_names_to_roles,
-    is_dict_of_node_roles,
+    read_roles,
 )
 from splitbrain.harness.adapters.declarations.settings import (
     list_settings_with_choices,
@@ -160,10 +153,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     has_leader: bool
     """Whether the adapter has the method `is_leader`."""
     methods: tuple[str, ...]
-    """The names of the methods that the adapter adds to `System`: client operations, and methods that faults call.
-
-    A method with a deprecated name is listed under its new name.
-    """
+    """The names of the methods that the adapter adds to `System`: client operations, and methods that faults call."""
     repository: str = ""
     """The absolute path of the store's sources."""
     make: tuple[str, ...] = ()
@@ -218,7 +208,6 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     protocol: ProtocolDeclaration | None = None
     workload_groups: tuple[tuple[str, ...], ...] = ()
     """A shipped class's own groups of default workloads. A run has the first of each group that is supported."""
-    namesake_methods: tuple[str, ...] = ()
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
         """Returns the cluster's nodes, grouped by kind (role).
@@ -259,7 +248,9 @@ def load_adapter(selected_adapter: AdapterChoice) -> System:
         module = _import_adapter_file(path, selected_adapter.libraries, selected_adapter.library_versions)
     except Exception as error:
         message = f"{path} cannot be loaded: {format_error_with_location(error, path)}"
-        if isinstance(error, ModuleNotFoundError):
+        if advice := advise_on_former_name(error):
+            message += advice
+        elif isinstance(error, ModuleNotFoundError):
             message += "; name its package in a `# /// script` block, as docs/systems.md shows"
         raise AdapterError(message) from error
     adapter_class = _find_adapter_class(module, path, selected_adapter.name)
@@ -325,17 +316,8 @@ def _configure_adapter(system: System, selected_adapter: AdapterChoice) -> None:
     `add`.
     """
     adapter_class: Any = type(system)
-    # Make renamed methods available under both their old and new names. This was already done when the class was
-    # defined, but the adapter's file may have added methods to the class since then.
-    alias_renamed_members(adapter_class)
-    # In old adapters, the method `members` lists the cluster's nodes. Today that method is called `cluster_members`,
-    # and `members` reads the elements of a set. An old adapter is recognized by having `change_members` but no
-    # `cluster_members`.
-    if {"members", "change_members"} <= set(dir(adapter_class)) and not hasattr(adapter_class, "cluster_members"):
-        adapter_class.cluster_members = adapter_class.members
     for name, fallback in FALLBACK_METHODS.items():
-        is_missing = getattr(adapter_class, name, None) in {None, getattr(adapter_class, "cluster_members", None)}
-        if is_missing and hasattr(adapter_class, fallback):
+        if getattr(adapter_class, name, None) is None and hasattr(adapter_class, fallback):
             setattr(system, name, getattr(system, fallback))
     system.build = selected_adapter.build
     # If the harness has built the store, tell the adapter which folder holds that build. If not, leave `system.source`
@@ -364,11 +346,7 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
     environment = cast("object", system.environment)
     shared_variables = environment if isinstance(environment, Mapping) else {}
     source = "\n".join(read_user_text(Path(name), errors="replace") for name in _list_source_files(file))
-    fields = {
-        name: get_member_by_any_alias(system, name)
-        for name in AdapterCapabilities.__struct_fields__
-        if hasattr(System, name)
-    }
+    fields = {name: getattr(system, name) for name in AdapterCapabilities.__struct_fields__ if hasattr(System, name)}
     fields |= {
         "name": adapter_class.__name__,
         "environment": {str(name): str(value) for name, value in shared_variables.items()},
@@ -376,16 +354,13 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
         "host_ports": list(system.host_ports),
         "has_leader": "is_leader" in methods,
         "methods": sorted((methods | listed_operations) - set(dir(System))),
-        "namesake_methods": list_namesake_methods(system, (*methods, *(program.operations if program else ()))),
         "repository": (file.parent / system.repository).resolve() if system.repository else "",
         "make": list(map(str, system.make)) if system.repository else [],
         "settings": {name: system.settings.get(name) for name in read_declared_settings(adapter_class)},
         "settings_with_choices": list_settings_with_choices(adapter_class),
         "uses_first_start": bool(re.search(r"\bfirst_start\b", source)),
         "has_per_node_environment": callable(environment),
-        "method_locations": {
-            name: locate_method_definition(get_member_by_any_alias(adapter_class, name)) for name in sorted(methods)
-        },
+        "method_locations": {name: locate_method_definition(getattr(adapter_class, name)) for name in sorted(methods)},
         **_read_optional_declarations(system),
         **_read_role_declarations(system, role_counts or {}),
     }
@@ -398,23 +373,18 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
 
 
 def _validate_attributes(system: System) -> None:
+    if renames := describe_former_members(system):
+        raise AdapterError("; ".join(renames))
+    if "node_count" in read_declared_settings(type(system)):
+        raise AdapterError(f"{type(system).__name__}.settings has node_count, which Splitbrain sets: rename yours")
     for name, (is_valid, expected) in ATTRIBUTE_RULES.items():
-        value = get_member_by_any_alias(system, name)
+        value = getattr(system, name)
         if not is_valid(value):
-            attribute = f"{type(system).__name__}.{member_name_used_by_adapter(type(system), name)}"
-            raise AdapterError(f"{attribute} is {value!r}; it must be {expected}")
+            raise AdapterError(f"{type(system).__name__}.{name} is {value!r}; it must be {expected}")
 
 
 def _list_public_methods(adapter_class: type[System]) -> set[str]:
-    """Returns the names of an adapter's public methods. Deprecated names are translated to their replacements."""
-    methods = {
-        CURRENT_NAMES.get(name, name)
-        for name, _ in inspect.getmembers(adapter_class, callable)
-        # Some API methods were renamed, such as `leads` to `is_leader`. Skip the new names here, because an old adapter
-        # may have an unrelated helper called `is_leader`. No real API method is missed: a real `is_leader`
-        # automatically gets the alias `leads`, and is found under that name.
-        if not name.startswith("_") and name not in EARLIER_NAMES
-    }
+    methods = {name for name, _ in inspect.getmembers(adapter_class, callable) if not name.startswith("_")}
     return methods.difference(_list_outdated_methods(adapter_class, methods))
 
 
@@ -479,27 +449,22 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
 
 
 def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> dict[str, Any]:
-    """Reads the adapter's `roles` (kinds of nodes), its default `faults`, and whether it has a `ready` method.
-
-    `faults` and `ready` are ignored unless the adapter declares `roles` or uses Docker Compose. This protects older
-    adapters, which may use those two names for something else. However, a `ready` method with the decorator
-    `@readiness_check` is never ignored.
-    """
+    """Reads the adapter's `roles` (kinds of nodes), its default `faults`, and whether it has a `ready` method."""
     adapter_name = type(system).__name__
     has_leader = "is_leader" in _list_public_methods(type(system))
+    faults = getattr(system, "faults", None)
+    if not isinstance(faults, str | None):
+        raise AdapterError(f'{adapter_name}.faults is {faults!r}; it must be text as for --faults: "kill:db,pause"')
     try:
         compose = read_compose_declaration(system)
-        if not compose and not (_mentions_roles(system) and is_dict_of_node_roles(getattr(system, "roles", None))):
-            return {"has_readiness_check": _is_ready_marked_as_readiness_check(system)}
+        if not compose and not read_roles(system):
+            return {"default_faults": faults, "has_readiness_check": _is_ready_marked_as_readiness_check(system)}
         defaults = RoleDefaults(system.port, system.run_as, system.durable, system.fails_fast, has_leader)
         # If the adapter uses Docker Compose, its nodes are not known until the Compose file has been loaded. So leave
         # the groups of nodes (`roles`) empty for now.
         roles = () if compose else assign_node_names_to_roles(system.roles, role_counts, defaults)
     except RoleError as error:
         raise AdapterError(f"{adapter_name}.{error}") from error
-    faults = getattr(system, "faults", None)
-    if not isinstance(faults, str | None):
-        raise AdapterError(f'{adapter_name}.faults is {faults!r}; it must be text as for --faults: "kill:db,pause"')
     has_readiness_check = optional_attributes.has_method_with_node_argument(system, "ready")
     if hasattr(system, "ready") and not has_readiness_check:
         raise AdapterError(f"{adapter_name}.ready must be a method ready(self, node)")
@@ -518,19 +483,6 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
     return getattr(inspect.getattr_static(system, "ready", None), "is_readiness_check", False) is True
 
 
-def _mentions_roles(system: System) -> bool:
-    """Returns whether it is safe to read the adapter's attribute `roles`, which declares its kinds of nodes.
-
-    An older adapter may have an unrelated property called `roles`, which queries the cluster and fails while none is
-    running. So a property is read only if it looks like a real declaration: the text "Role(" must appear in the
-    adapter's source code. A plain attribute is always safe to read.
-    """
-    if not isinstance(inspect.getattr_static(system, "roles", None), property):
-        return True
-    sources = _list_source_files(Path(inspect.getfile(type(system))))
-    return any("Role(" in read_user_text(Path(source), errors="replace") for source in sources)
-
-
 def load_adapter_and_call_prepare(selected_adapter: AdapterChoice) -> LoadResult:
     """Loads an adapter in this process and calls its `prepare` method.
 
@@ -545,10 +497,6 @@ def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) 
     If the store must first be built from its repository, returns without calling `prepare`.
     """
     varied_options = _choose_varied_options(system, selected_adapter)
-    # The setting `node_count` normally holds the number of nodes. But an adapter written for release 0.2.0 may declare
-    # a setting of that name itself. In that case, use the adapter's default instead of the harness's value.
-    if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
-        system.settings = {**system.settings, "node_count": declared_node_counts[0]}
     system.settings = {
         **system.settings,
         **parse_store_setting_options((*varied_options, *selected_adapter.options), type(system)),
@@ -565,7 +513,7 @@ def _apply_options_and_prepare(system: System, selected_adapter: AdapterChoice) 
     capabilities = msgspec.structs.replace(
         read_capabilities(system, selected_adapter.role_counts), varied_options=varied_options
     )
-    if capabilities.roles and not declared_node_counts:
+    if capabilities.roles:
         system.settings = {**system.settings, "node_count": len(Topology(capabilities.roles).node_ids)}
     sources = _list_source_files(Path(selected_adapter.file))
     if program := find_client_program(system):

@@ -25,7 +25,7 @@ def is_update(request: OperationRequest) -> bool:
     The decision is based on `request.f`, which is the name of an adapter method. That name can differ from the one in
     the history. For example, the method `elements` reads a list, and the history records this as `read`.
     """
-    if request.passes_values or request.is_namesake:
+    if request.passes_values:
         return not request.is_declared_read
     if request.is_declared_read or request.f.replace("-", "_") in {*READ_OPERATIONS, "peek"}:
         return False

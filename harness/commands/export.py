@@ -62,21 +62,16 @@ def export_failing_run(
         ),
     ] = "",
     cluster: Annotated[str, typer.Option(metavar="docker|local", help="The cluster that will run the scenario.")] = "",
-    docker: Annotated[bool, typer.Option("--docker", help="The same as --cluster docker.")] = False,
-    local: Annotated[bool, typer.Option("--local", help="The same as --cluster local.")] = False,
     out: ResultsOption = "results",
     json: JsonOption = False,
 ) -> None:
-    requested_clusters = {name for name, is_given in {"docker": docker, "local": local}.items() if is_given}
-    if cluster:
-        requested_clusters.add(cluster)
     source = load_run_or_scenario_to_replay(Path(out), run)
     original_cluster = source.scenario.plan.cluster
-    if original_cluster != "sim" and requested_clusters <= {original_cluster}:
+    if original_cluster != "sim" and cluster in {"", original_cluster}:
         write_bug_report_and_exit(source, MEASUREMENT_BUDGET_SECONDS, Path(out), file, json=json, only_measure=True)
-    if len(requested_clusters) != 1:
+    if not cluster:
         raise UsageError("choose a cluster: --cluster local or --cluster docker")
-    cluster = require_known_name("cluster", requested_clusters.pop(), NODE_START_NS)
+    cluster = require_known_name("cluster", cluster, NODE_START_NS)
     require_builtin_store(source.scenario, run)
     target = Path(file) if file else source.scenario_path.with_name(f"{source.scenario_path.stem}-{cluster}.json")
     if not target.absolute().parent.is_dir():

@@ -53,7 +53,7 @@ NODE_OPTION_BY_SECRET = {
 
 
 def start_playground_cluster(
-    nodes: Annotated[int, typer.Option("--nodes", "--cluster", help="Number of nodes.")] = 3,
+    nodes: Annotated[int, typer.Option(help="Number of nodes.")] = 3,
     build: Annotated[
         str, typer.Option(help="The version to start: current, git:REVISION, or bug:NAME (see `list bugs`).")
     ] = "current",
@@ -70,7 +70,7 @@ def start_playground_cluster(
     port: Annotated[int, typer.Option(help="The port of the first node. Ports that are in use are skipped.")] = 7600,
 ) -> None:
     if not 1 <= nodes <= MAX_NODES:
-        raise UsageError(f"--nodes or --cluster must be between 1 and {MAX_NODES}, not {nodes}")
+        raise UsageError(f"--nodes must be between 1 and {MAX_NODES}, not {nodes}")
     if not 1 <= port <= 65535:
         raise UsageError(f"--port must be between 1 and 65535, not {port}")
     node_build = resolve_build(build, "local")

@@ -82,7 +82,6 @@ from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import Plan, make_plan
 from splitbrain.harness.config.plan_resolution import resolve_spec
 from splitbrain.harness.config.spec import (
-    EXTERNAL_CLUSTER,
     EXTERNAL_CLUSTER_OPTION,
     MAX_SEEDS,
     RunSpec,
@@ -247,7 +246,7 @@ def _reject_conflicting_options(given: Collection[str], cluster: str, schedule: 
 
 
 def _require_independent_runs(cluster: str, *, is_series: bool) -> None:
-    if cluster in {EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION}:
+    if cluster == EXTERNAL_CLUSTER_OPTION:
         raise UsageError("--jobs needs a cluster for each run, but all would share the external one: leave it out")
     if cluster == "sim":
         raise UsageError("--jobs is for real nodes, and the simulator's search already uses all cores: leave it out")

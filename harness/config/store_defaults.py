@@ -12,7 +12,6 @@ from splitbrain.harness.adapters.declarations.consistency_levels import (
     choose_consistency_model_to_check,
     explain_why_workload_is_unsupported,
 )
-from splitbrain.harness.adapters.declarations.reserved_names import OWNING_MODELS
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
@@ -279,8 +278,6 @@ def _describe_missing_methods(workload: Workload, capabilities: AdapterCapabilit
     missing = [method for method in needed if not {method, FALLBACK_METHODS.get(method)} & set(capabilities.methods)]
     if missing:
         return f"needs methods that the adapter lacks: {', '.join(sorted(missing))}"
-    if workload.model in OWNING_MODELS and not set(needed).isdisjoint(capabilities.namesake_methods):
-        return f"calls {workload.asked(workload.update).replace('-', '_')} with other arguments than the adapter takes"
     return None
 
 

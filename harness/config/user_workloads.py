@@ -15,6 +15,9 @@ from types import ModuleType
 import msgspec
 
 from splitbrain.checker.user_models import EXITED_WHILE_LOADING, is_model_file_path
+from splitbrain.harness.adapters.clients.lease_calls import RESULT_RULES
+from splitbrain.harness.adapters.clients.ordered_calls import ORDERED_OPERATIONS
+from splitbrain.harness.adapters.declarations.former_names import advise_on_former_name
 from splitbrain.harness.config.workload_file import (
     import_workload_file,
     list_adapter_classes,
@@ -22,7 +25,7 @@ from splitbrain.harness.config.workload_file import (
     list_workloads_of_adapters,
 )
 from splitbrain.workloads.catalog import WORKLOADS
-from splitbrain.workloads.queues import WORK_QUEUE
+from splitbrain.workloads.queues import UNORDERED_WORK_QUEUE, WORK_QUEUE
 from splitbrain.workloads.watch import WATCH
 from splitbrain.workloads.workload import FinalPhase, Workload
 
@@ -88,23 +91,12 @@ def _register_workloads_of_module(module: ModuleType, path: Path, file: str) -> 
         WORKLOADS[workload.name] = msgspec.structs.replace(
             workload,
             model=model,
-            final_phase=_choose_final_phase(workload),
             is_flexible=False,
             linearizability_model="",
             needs_snapshot_reads=False,
         )
         _source_files_by_workload[workload.name] = str(path)
     return tuple(names)
-
-
-def _choose_final_phase(workload: Workload) -> type[FinalPhase]:
-    """Supplies the final phase of a work queue or a watch workload, which files for earlier releases do not name."""
-    if workload.final_phase is FinalPhase:
-        if workload.final == WORK_QUEUE.final:
-            return WORK_QUEUE.final_phase
-        if workload.model == WATCH.model:
-            return WATCH.final_phase
-    return workload.final_phase
 
 
 def workload_source_file(name: str) -> str | None:
@@ -126,7 +118,8 @@ def _load_workload_module(path: Path, file: str) -> ModuleType:
     except SystemExit:
         raise UserWorkloadError(f"{file} {EXITED_WHILE_LOADING}") from None
     except Exception as error:
-        raise UserWorkloadError(f"{file} cannot be loaded: {type(error).__name__}: {error}") from error
+        advice = advise_on_former_name(error)
+        raise UserWorkloadError(f"{file} cannot be loaded: {type(error).__name__}: {error}{advice}") from error
 
 
 def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
@@ -145,6 +138,14 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
             f"{file}: the workload {workload.name!r} generates {min(undeclared_kinds)!r},"
             f" but its `kinds` are {', '.join(workload.kinds)}"
         )
+    subject = f"{file}: the workload {workload.name!r}"
+    reserved = {workload.asked(kind) for kind in workload.kinds} & {*ORDERED_OPERATIONS, *RESULT_RULES}
+    if reserved and workload.model not in {"ordered", "lease"}:
+        raise UserWorkloadError(f"{subject} sends {min(reserved)!r}, which is a built-in request: choose another name")
+    for built_in in (WORK_QUEUE, UNORDERED_WORK_QUEUE, WATCH):
+        if workload.model == built_in.model and workload.final_phase is FinalPhase:
+            phase = built_in.final_phase
+            raise UserWorkloadError(f"{subject} needs final_phase={phase.__name__}, from {phase.__module__}")
 
 
 def _sample_operation_kinds(workload: Workload) -> set[str]:

@@ -136,8 +136,7 @@ class ReplicaComparison:
     def _contains_client_keys(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
         """Returns whether the data read from the replicas contains at least one key that the clients used.
 
-        This guards against older adapters, whose `local_state` method may return a node's status instead of its data. A
-        status differs even between healthy nodes, so it must not be compared.
+        Anything else, such as a node's status, differs even between healthy nodes, and must not accuse the store.
         """
         # Match substrings, because the store may add a prefix to keys.
         return any(used in key for state in states.values() for key in state for used in self._used_keys)

@@ -16,7 +16,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.declarations.reserved_names import is_namesake_operation
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import Op
@@ -76,7 +75,6 @@ def build_request(worker: Worker, preferred_node: str, deadline_ns: int, attempt
         keys_hold_lists=workload.keys_hold_lists,
         passes_values=workload.invariants is not None,
         is_declared_read=op.f in workload.reads,
-        is_namesake=is_namesake_operation(workload.asked(op.f), workload.model),
     )
 
 

@@ -1,5 +1,1 @@
-"""The name under which earlier releases installed `splitbrain.raftnode`."""
-
-from splitbrain.earlier_names import alias_top_level_package
-
-alias_top_level_package(__name__)
+"""Exists only for `python -m raftnode`. The code is in `splitbrain.raftnode`."""

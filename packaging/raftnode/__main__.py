@@ -1,4 +1,4 @@
-"""`python -m raftnode`, as in earlier releases."""
+"""Starts one node of the built-in Raft store."""
 
 import runpy
 

@@ -1,14 +1,7 @@
-"""The public API for adapters: see docs/systems.md.
-
-`Answer`, `Differs`, `Doubt` and `ask` are the earlier names of `HttpResponse`, `CasMismatch`, `OutcomeUnknown` and
-`http_request`.
-"""
+"""The public API for adapters: see docs/systems.md."""
 
 from splitbrain.harness.adapters.api import (
-    Answer,
     CasMismatch,
-    Differs,
-    Doubt,
     HttpResponse,
     Members,
     Node,
@@ -20,7 +13,6 @@ from splitbrain.harness.adapters.api import (
     SupportsLeader,
     System,
     Unreachable,
-    ask,
     http_request,
     readiness_check,
 )
@@ -94,7 +86,6 @@ from splitbrain.harness.adapters.protocols.ordered import (
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, SupportsWatch, http_stream
 
 __all__ = [
-    "Answer",
     "CasMismatch",
     "Change",
     "ClientProgram",
@@ -104,8 +95,6 @@ __all__ = [
     "CustomFault",
     "Delete",
     "DeleteRange",
-    "Differs",
-    "Doubt",
     "Entry",
     "Get",
     "HttpResponse",
@@ -170,7 +159,6 @@ __all__ = [
     "System",
     "Transaction",
     "Unreachable",
-    "ask",
     "http_request",
     "http_stream",
     "readiness_check",

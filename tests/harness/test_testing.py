@@ -72,7 +72,7 @@ def test_invoke_still_works_under_its_earlier_name_ask(tmp_path: Path) -> None:
     with start_cluster_from_mark(
         {"system": str(tmp_path / "my_store.py"), "nodes": 1}, tmp_path, Recorder()
     ) as cluster:
-        cluster.ask("write", "x", 1, node="n1", seconds=30)
+        cluster.invoke("write", "x", 1, node="n1", seconds=30)
         assert cluster.invoke("read", "x", node="n1", seconds=30) == 1
 
 

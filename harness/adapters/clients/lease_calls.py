@@ -46,7 +46,7 @@ RESULT_RULES = {
 
 
 def is_lease_request(request: OperationRequest) -> bool:
-    return request.f in RESULT_RULES and not request.is_namesake
+    return request.f in RESULT_RULES
 
 
 def build_lease_arguments(request: OperationRequest, run_prefix: str) -> tuple[Any, ...]:

@@ -33,8 +33,8 @@ def bind_arguments_to_adapter_method(
     """
     value = request.value
     # Decide whether to unpack `value` into separate arguments. A request with `passes_values` is always unpacked; it
-    # comes from a workload with user-defined invariants. Other requests must keep working with older adapters, which
-    # expect the whole value as one string. So do not unpack those if the method accepts a single value.
+    # comes from a workload with user-defined invariants. For other requests, a method that accepts a single value gets
+    # the whole value as one string.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None

@@ -51,7 +51,6 @@ from splitbrain.harness.adapters.clients.threads import (
     copy_node_dataclass,
     time_out_overdue_operations_and_calls,
 )
-from splitbrain.harness.adapters.declarations.aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultRunner, is_custom_fault_method
 from splitbrain.harness.adapters.loader import (
     AdapterChoice,
@@ -272,7 +271,7 @@ class ClientDaemon:
             )
         if call.method in {"begin", "probe_server"} or call.method in COMMAND_LINE_METHODS:
             node_arguments.append(self._copy_nodes(call))
-        method = get_member_by_any_alias(self._other_system if call.other else self._system, call.method)
+        method = getattr(self._other_system if call.other else self._system, call.method)
         if (
             call.method in METHODS_WITH_NODE_NAMES
             and "nodes" in inspect.getfullargspec(inspect.unwrap(method)).kwonlyargs
@@ -304,7 +303,7 @@ class ClientDaemon:
         reported_state = None
         while True:
             try:
-                result = get_member_by_any_alias(self._system, "is_leader")(node)
+                result = self._system.is_leader(node)
                 claim = self._group.await_result(result, LEADER_POLL_TIMEOUT_SECONDS)
                 term = claim if claim is True else int(claim or 0)
                 is_serving, message = True, ""

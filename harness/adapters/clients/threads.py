@@ -69,7 +69,6 @@ from splitbrain.harness.adapters.clients.results import (
 )
 from splitbrain.harness.adapters.clients.statements import StatementLog, start_statement_log
 from splitbrain.harness.adapters.clients.watch_streams import WatchContractError, WatcherGroup, WatchRequest
-from splitbrain.harness.adapters.declarations.aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.protocol_clients.base import is_external_cluster
 from splitbrain.harness.adapters.protocols.ordered import OrderedGuarantees
 from splitbrain.harness.adapters.source_lines import (
@@ -295,7 +294,7 @@ class ClientGroup:
         The first choice is the node to which the client was redirected, then the last known leader, and then the next
         node in order. Nodes that are in `excluded`, or were just unreachable, are skipped.
         """
-        if not get_member_by_any_alias(self.system, "tries_other_nodes"):
+        if not self.system.tries_other_nodes:
             return None
         now = time.monotonic()
         names = self._client_nodes
@@ -414,8 +413,7 @@ class AdapterClient:
         """
         group = self._group
         deadline = time.monotonic() + request.deadline_ns / SECOND
-        is_users_own = request.passes_values or request.is_namesake
-        is_read = request.is_declared_read or (_method_name(request) in READ_OPERATIONS and not is_users_own)
+        is_read = request.is_declared_read or (_method_name(request) in READ_OPERATIONS and not request.passes_values)
         default_node = group.home if is_read else group.leader or group.home
         node_name = request.preferred_node or default_node
         backoff_seconds = FIRST_BACKOFF_SECONDS
@@ -447,7 +445,7 @@ class AdapterClient:
                 self._back_off(min(backoff_seconds, remaining_seconds))
                 backoff_seconds = min(backoff_seconds * 2, MAX_BACKOFF_SECONDS)
                 excluded = group.recently_refusing_nodes(is_read=is_read)
-                if get_member_by_any_alias(group.system, "tries_other_nodes"):
+                if group.system.tries_other_nodes:
                     next_node = group.choose_next_node(node_name, redirect, excluded)
                 else:
                     next_node = node_name
@@ -475,11 +473,7 @@ class AdapterClient:
         """
         if attempt.status:
             return False
-        return (
-            is_read
-            or _was_refused(attempt)
-            or bool(get_member_by_any_alias(self._group.system, "deduplicates_retries"))
-        )
+        return is_read or _was_refused(attempt) or bool(self._group.system.deduplicates_retries)
 
     def _record_serving_node(self, attempt: OperationAttempt) -> OperationAttempt:
         """Records which node really served an attempt, if the store's client library switched to another node."""
@@ -510,7 +504,7 @@ class AdapterClient:
             return group.resolve_node(address)
         if peer_address := read_peer_address(connection):
             return group.resolve_node(peer_address)
-        if len(group.nodes) == 1 or not (address or get_member_by_any_alias(group.system, "tries_other_nodes")):
+        if len(group.nodes) == 1 or not (address or group.system.tries_other_nodes):
             return node_name  # The cluster has only one node, or this client never switches to another node.
         return None
 
@@ -564,7 +558,7 @@ class AdapterClient:
             arguments = build_lease_arguments(request, group.prefix)
             result = getattr(group.system, _method_name(request))(connection, *arguments)
             return validate_lease_result(request, group.await_result(result, timeout_seconds))
-        if request.f not in ORDERED_OPERATIONS or request.is_namesake:
+        if request.f not in ORDERED_OPERATIONS:
             return group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
         method = getattr(group.system, _method_name(request))
         guarantees = OrderedGuarantees.of_adapter(group.system)

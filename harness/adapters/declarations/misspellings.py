@@ -8,10 +8,9 @@ import re
 from collections.abc import Sequence
 
 from splitbrain.harness.adapters.api import System
-from splitbrain.harness.adapters.declarations.aliases import CURRENT_NAMES
 from splitbrain.harness.adapters.declarations.protocol_client import list_client_members
 
-DECLARATIONS = (*inspect.get_annotations(System), "client", "compose", *CURRENT_NAMES)
+DECLARATIONS = (*inspect.get_annotations(System), "client", "compose")
 MIN_SIMILARITY = 0.8
 
 
@@ -44,4 +43,4 @@ def _find_similar_declaration(name: str, declarations: Sequence[str]) -> str | N
     # Words may be missing or swapped, as in `consistency` and `ignore_log`.
     words = set(name.split("_"))
     matches += [known for known in declarations if words <= set(known.split("_")) and 2 * len(name) > len(known)]
-    return next((CURRENT_NAMES.get(match, match) for match in matches), None)
+    return next(iter(matches), None)

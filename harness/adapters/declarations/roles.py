@@ -69,15 +69,13 @@ class RoleError(Exception):
     """An adapter's `roles` or `compose` declaration is invalid. The message starts with the faulty attribute's name."""
 
 
-def is_dict_of_node_roles(value: object) -> bool:
-    """Returns whether `value`, an adapter's attribute `roles`, is a dict that contains `Role` objects.
-
-    Other values are ignored, because an older adapter may use the name `roles` for something else. But a list of `Role`
-    objects raises `RoleError`, because its author clearly meant to write a dict.
-    """
-    if isinstance(value, list | tuple) and any(isinstance(role, Role) for role in value):
-        raise RoleError('roles is a list; it must be a dict that names each role, as in {"db": Role(port=5432)}')
-    return isinstance(value, Mapping) and any(isinstance(role, Role) for role in value.values())
+def read_roles(adapter: object) -> Mapping[str, Role]:
+    """Raises `RoleError` unless the attribute `roles` is a dict, or absent."""
+    roles = getattr(adapter, "roles", None) or {}
+    if not isinstance(roles, Mapping):
+        found = "a method" if callable(roles) else f"a {type(roles).__name__}"
+        raise RoleError(f'roles is {found}; it must be a dict that names each role, as in {{"db": Role(port=5432)}}')
+    return roles
 
 
 def assign_node_names_to_roles(

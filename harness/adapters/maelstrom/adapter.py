@@ -330,11 +330,3 @@ def build_grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
         name: [other for other, (y, x) in coordinates.items() if abs(y - row) + abs(x - column) == 1]
         for name, (row, column) in coordinates.items()
     }
-
-
-# These are the old names of renamed functions. Adapters written for earlier releases may still use them.
-diary_at = open_client_message_log
-elements = encode_elements_as_ints_or_strings
-grid = build_grid_topology
-number = convert_key_to_integer
-plain = encode_json_as_int_or_string

@@ -74,10 +74,6 @@ class MessageLog:
         if self._remaining_bytes > 0:
             os.write(self._fd, line)
 
-    # These old method names are still used by copies of the adapter that users made from earlier releases.
-    sent = record_sent
-    arrived = record_arrival
-
 
 def _actual_sender(message: Mapping[str, Any]) -> str:
     """Returns the name of the node or client that really sent a message.
@@ -317,12 +313,6 @@ async def main() -> None:
     """Runs the Maelstrom program, and exits with its status as soon as it ends. Messages in flight are dropped."""
     os._exit(await run_program(json.loads(sys.argv[1])))
 
-
-# Users may have copied the Maelstrom adapter of an earlier release. Such copies still use these old names.
-Diary = MessageLog
-HARNESS = HARNESS_CLIENT
-TOPOLOGY = TOPOLOGY_MSG_ID
-line_of = encode_message
 
 if __name__ == "__main__":
     asyncio.run(main())

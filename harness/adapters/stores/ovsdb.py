@@ -194,9 +194,3 @@ def rows_with_key(key: str) -> dict[str, object]:
 def build_insert_operation(key: str, value: str) -> dict[str, object]:
     """Returns the OVSDB operation that inserts a row with this key and value."""
     return {"op": "insert", "table": "Pair", "row": {"key": key, "value": value}}
-
-
-# Subclasses that were written for earlier releases may import these names.
-Client = OvsdbConnection
-of = rows_with_key
-pair = build_insert_operation

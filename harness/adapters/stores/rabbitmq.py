@@ -138,7 +138,3 @@ class RabbitMQ(System, SupportsWorkQueue):
 
 def erlang_node_name(node: Node) -> str:
     return f"{node.name}@{node.host}"
-
-
-# Subclasses that were written for earlier releases may import this name.
-name = erlang_node_name

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
-from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.admin.members import MEMBERSHIP_METHODS
@@ -108,18 +106,6 @@ def test_the_membership_of_a_deposed_leader_is_ignored() -> None:
     assert (membership.leader, membership.index) == ("n2", 9)
     del terms["n2"]  # The new leader is now too busy to respond in time.
     assert operator.fetch_membership() is None
-
-
-@pytest.mark.parametrize("method", ["def members(self, node)", "members = len\n    def cluster_members(self, node)"])
-def test_cluster_members_is_found_under_its_current_or_its_first_name(method: str, tmp_path: Path) -> None:
-    adapter = tmp_path / "adapter.py"
-    adapter.write_text(
-        "from splitbrain.systems import System\n\n\nclass Mine(System):\n    change_members = print\n"
-        f"    {method}:\n        return f'members of {{node}}'\n"
-    )
-    system: Any = load_adapter(AdapterChoice(str(adapter)))
-    assert set(read_capabilities(system).methods) >= MEMBERSHIP_METHODS
-    assert system.cluster_members("n1") == "members of n1"
 
 
 def test_missing_transfer_method_is_not_called() -> None:

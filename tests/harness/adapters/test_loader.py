@@ -12,6 +12,7 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, find_adapter_line_of_thread, load_adapter
+from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError
 
 
@@ -71,12 +72,11 @@ def test_a_setting_that_the_adapter_does_not_know_is_refused(tmp_path: Path, opt
         find_and_set_up_adapter(str(file), "", {"cluster": "local"}, print, (option,))
 
 
-@pytest.mark.parametrize("options, expected", [((), 7), (("node_count=9",), 9)])
-def test_a_declared_setting_is_not_replaced_by_the_number_of_nodes(tmp_path: Path, options, expected) -> None:
+def test_a_setting_called_node_count_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "my_store.py"
     file.write_text(ADAPTER_WITH_SETTINGS.replace('"pause"', '"node_count": 7, "pause"'))
-    adapter = find_and_set_up_adapter(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print, options)
-    assert adapter.choice.settings["node_count"] == expected
+    with pytest.raises(ClusterError, match="settings has node_count"):
+        find_and_set_up_adapter(str(file), "", {"cluster": "local", "seed": 3, "node_count": 3}, print)
 
 
 def test_a_hung_thread_is_located_by_file_line_and_function(tmp_path: Path) -> None:

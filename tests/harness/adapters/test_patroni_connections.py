@@ -40,31 +40,6 @@ class Greedy(Patroni):
             psycopg.connect(host=client.info.host, port=client.info.port, user="postgres").close()
         super().write(client, key, value)
 """
-OLD_SUBCLASS = """
-# /// script
-# dependencies = ["psycopg[binary]>=3.1"]
-# ///
-import json
-
-from splitbrain.harness.systems.patroni import Patroni
-
-
-class Checkpointing(Patroni):
-    def command(self, node, nodes):
-        command = super().command(node, nodes)
-        settings = json.loads((node.data / "patroni.yml").read_text())
-        settings["bootstrap"]["dcs"]["postgresql"]["parameters"]["max_connections"] = 50
-        (node.data / "patroni.yml").write_text(json.dumps(settings))
-        return command
-
-    def begin(self, nodes):
-        with self.connect(nodes[0], nodes) as client:
-            client.execute("create table if not exists registers (key text primary key, value text)")
-
-    def write(self, client, key, value):
-        super().write(client, key, value)
-        client.execute("checkpoint")
-"""
 
 
 @pytest.mark.extra("patroni")
@@ -74,18 +49,5 @@ def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_
     adapter_file = tmp_path / "greedy.py"
     adapter_file.write_text(GREEDY_ADAPTER)
     with start_cluster_from_mark({"system": f"{adapter_file}:Greedy", "nodes": 2}, tmp_path, Recorder()) as cluster:
-        cluster.invoke("write", "x", 1, seconds=300)
-        assert cluster.invoke("read", "x", seconds=60) == 1
-
-
-@pytest.mark.extra("patroni")
-@pytest.mark.slow
-def test_subclass_for_an_earlier_release_still_connects_as_the_superuser(tmp_path: Path) -> None:
-    skip_unless_installed("patroni")
-    adapter_file = tmp_path / "checkpointing.py"
-    adapter_file.write_text(OLD_SUBCLASS)
-    with start_cluster_from_mark(
-        {"system": f"{adapter_file}:Checkpointing", "nodes": 2}, tmp_path, Recorder()
-    ) as cluster:
         cluster.invoke("write", "x", 1, seconds=300)
         assert cluster.invoke("read", "x", seconds=60) == 1

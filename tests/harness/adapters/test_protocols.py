@@ -54,7 +54,7 @@ def test_protocol_hides_nothing_of_a_later_base_class() -> None:
         def __init__(self):
             self.term = 7
 
-        def leads(self, node):
+        def is_leader(self, node):
             return self.term
 
     class Store(systems.SupportsLeader, Base):

@@ -53,7 +53,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningDevClus
     cache, scratch = tmp_path_factory.mktemp("cache"), tmp_path_factory.mktemp("scratch")
     (port,) = loopback_cluster.find_free_ports(1)
     with subprocess.Popen(
-        [sys.executable, "-m", "splitbrain.harness", "node", "--cluster", "3", "--port", str(port)],
+        [sys.executable, "-m", "splitbrain.harness", "node", "--nodes", "3", "--port", str(port)],
         cwd=ROOT,
         env={**os.environ, "XDG_CACHE_HOME": str(cache), "TMPDIR": str(scratch)},
         stdout=subprocess.PIPE,
@@ -312,7 +312,7 @@ def test_access_file_of_a_killed_process_is_ignored(
 @pytest.mark.parametrize(
     "arguments, message",
     [
-        (["--cluster", "0"], "--cluster must be between 1 and 25, not 0"),
+        (["--nodes", "0"], "--nodes must be between 1 and 25, not 0"),
         (["--port", "70000"], "--port must be between 1 and 65535, not 70000"),
         (["--build", "bug:quorum-haf"], "unknown bug 'quorum-haf'; did you mean quorum-half?"),
     ],
@@ -329,7 +329,7 @@ def test_slow_node_is_reported_as_not_ready_instead_of_failed(
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr("splitbrain.harness.clusters.dev_cluster.START_TIMEOUT_SECONDS", 0.0)
-    assert run_command_line(["node", "--cluster", "1"]) == 4
+    assert run_command_line(["node", "--nodes", "1"]) == 4
     assert "n1 was not ready in 0 s" in capsys.readouterr().err
 
 

@@ -17,7 +17,6 @@ from typer.main import get_command
 
 from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app
 from splitbrain.harness.config.spec import MIN_RUN_SECONDS
-from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.bugs import BUGS
 from tests.support.harness.cli import RunCli
@@ -253,32 +252,10 @@ def test_out_and_results_are_the_same_option(arguments: list[str]) -> None:
     )
 
 
-def test_nodes_and_cluster_are_the_same_option_of_the_node_command() -> None:
-    assert parse_options("node", "--nodes", "4") == parse_options("node", "--cluster", "4") != parse_options("node")
-
-
-@pytest.mark.parametrize("cluster", ["docker", "local"])
-def test_export_accepts_the_cluster_as_a_flag_or_as_an_option(
-    cluster: str, splitbrain: RunCli, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    exported_clusters = []
-
-    def record_cluster_and_stop(_scenario: object, cluster: str, _progress: object) -> None:
-        exported_clusters.append(cluster)
-        raise UsageError("enough")
-
-    monkeypatch.setattr("splitbrain.harness.commands.export.convert_scenario_for_real_cluster", record_cluster_and_stop)
-    for arguments in ([f"--{cluster}"], ["--cluster", cluster], [f"--{cluster}", "--cluster", cluster]):
-        assert splitbrain("export", str(SCENARIO_PATH), *arguments).returncode == 2
-    assert exported_clusters == [cluster] * 3
-    other = {"docker": "--local", "local": "--docker"}[cluster]
-    assert "choose a cluster" in splitbrain("export", str(SCENARIO_PATH), "--cluster", cluster, other).stderr
-
-
 @pytest.mark.parametrize(
     "arguments, message",
     [
-        (["export", "--docker"], "replay {file} --cluster local"),
+        (["export", "--cluster", "docker"], "replay {file} --cluster local"),
         (["bisect", "--good", "HEAD~1", "--bad", "HEAD", "--run"], "give it `repository`"),
     ],
 )

@@ -97,11 +97,11 @@ def test_watch_workload_without_a_system_suggests_one() -> None:
     "changes, message",
     [
         (
-            {"asked_as": {"add": "collect"}},
+            {"adapter_methods": {"add": "collect"}},
             "has the operation 'add', but the built-in Raft store has no request for 'collect'",
         ),
         (
-            {"asked_as": {"add": "put-in"}},
+            {"adapter_methods": {"add": "put-in"}},
             "has no request for 'put-in': let `adapter_methods` of the workload name one of ",
         ),
         ({"model": "append"}, "has the operation 'add', but its model 'append' knows only append, read"),

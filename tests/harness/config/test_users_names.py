@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declarations.custom_faults import CustomFaultDeclaration
 from splitbrain.harness.adapters.loader import read_capabilities
-from splitbrain.harness.adapters.skeleton import adapter as starter_adapter
 from splitbrain.harness.adapters.stores.etcd import Etcd, EtcdExtended
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_plan
@@ -16,7 +15,6 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.faults.catalog import FAULT_TYPES, expand_short_fault_name
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
-from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.harness.plans import fit_plan_to_adapter
 
@@ -67,40 +65,3 @@ def test_chaos_spares_updates_that_the_adapter_check_cannot_try(method, is_spare
 def test_extended_etcd_keeps_its_default_workloads():
     old, new = (fit_plan_to_adapter(Plan(system="etcd"), read_capabilities(cls())) for cls in (Etcd, EtcdExtended))
     assert old.workloads == new.workloads
-
-
-@pytest.mark.parametrize("family", ["ordered", "expiry"])
-def test_namesakes_do_not_enable_a_workload(family):
-    methods = {f"{family}_put": lambda self, client, key, value: None, f"{family}_get": lambda self, client, key: None}
-    capabilities = read_capabilities(type("Mine", (Store,), {"__module__": __name__, **methods})())
-    assert fit_plan_to_adapter(Plan(system="store.py"), capabilities).workloads == ("register",)
-    with pytest.raises(UsageError, match=f"{family}_put with other arguments"):
-        fit_plan_to_adapter(Plan(system="store.py", workloads=(family,)), capabilities)
-
-
-NAMESAKES = f"""
-from msgspec.structs import replace
-from splitbrain.workloads.catalog import WORKLOADS
-from {starter_adapter.__name__} import MyStore
-
-class Generator:
-    def __init__(self, seed): self.inner = WORKLOADS["read-write"].generator(seed)
-    def next_op(self, now, free): return replace(self.inner.next_op(now, free), workload="mine")
-    def observe(self, op): self.inner.observe(op)
-
-methods = dict(write="ordered-put", read="expiry-get")
-MINE = replace(WORKLOADS["read-write"], name="mine", generator=Generator, adapter_methods=methods)
-
-class Store(MyStore):
-    workloads = [MINE]
-    ordered_put = expiry_put = MyStore.write
-    ordered_get = expiry_get = MyStore.read
-"""
-
-
-@pytest.mark.thorough
-def test_namesakes_keep_their_arguments_and_pass_the_adapter_check(splitbrain, tmp_path):
-    (tmp_path / "store.py").write_text(NAMESAKES)
-    options = ("--nodes", "1", "--faults", "none", "--time", "10", "--rate", "60", "--out", str(tmp_path))
-    result = splitbrain("run", "--system", str(tmp_path / "store.py"), *options)
-    assert result.returncode == 0, result.stdout + result.stderr

@@ -128,7 +128,7 @@ def test_transaction_with_failed_conditions_is_a_definite_failure() -> None:
 
 
 def test_workload_can_map_an_operation_to_another_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    workload = msgspec.structs.replace(APPEND, name="collect", kinds=("add", "read"), asked_as={"add": "append"})
+    workload = msgspec.structs.replace(APPEND, name="collect", kinds=("add", "read"), adapter_methods={"add": "append"})
     monkeypatch.setitem(WORKLOADS, "collect", workload)
     worker = Worker(2, 10)
     worker.begin_operation(Op("collect", "add", "s1", 5))

@@ -191,8 +191,7 @@ def test_fault_that_waits_for_a_fault_outside_the_schedule_is_kept() -> None:
     "arguments, message",
     [
         ([], "choose a cluster: --cluster local or --cluster docker"),
-        (["--docker", "--local"], "choose a cluster: --cluster local or --cluster docker"),
-        (["--docker"], "the run ended as pass and did not fail"),
+        (["--cluster", "docker"], "the run ended as pass and did not fail"),
     ],
 )
 def test_invalid_export_command_prints_an_error_and_writes_no_file(
@@ -215,14 +214,14 @@ def test_exported_file_can_be_replayed_and_exported_again(
             make_scenario(make_leader_partition(), make_kill(second_election[0] + 30 * MILLISECOND, second_election[1]))
         )
     )
-    assert run_command_line(["export", "--docker", str(file), "--json"]) == 0
+    assert run_command_line(["export", "--cluster", "docker", str(file), "--json"]) == 0
     output = json.loads(capsys.readouterr().out)
     assert output["scenario"] == str(tmp_path / "found-docker.json")
     assert FailureRate(**output["chance"]).tried == len(export.MEASUREMENT_SALTS)
     assert run_command_line(["replay", output["scenario"], "--out", str(tmp_path), "--json"]) == 1
     replayed = json.loads(capsys.readouterr().out)
     assert replayed["same_failure"], "the replay analyzes the run as a black box, too"
-    assert run_command_line(["export", "--local", output["scenario"], str(tmp_path / "local.json")]) == 0
+    assert run_command_line(["export", "--cluster", "local", output["scenario"], str(tmp_path / "local.json")]) == 0
     assert "in simulations like local, with only the checks that work there, it fails in " in capsys.readouterr().out
 
 

@@ -21,8 +21,6 @@ from splitbrain.harness.util.files import LOCK_FILE_NAME, is_traversable_by_all_
 
 ROOT_CACHE_FOLDER = Path("/var/cache")
 BUILDS_FOLDER = "store-builds"
-# Releases up to 1.3 have kept their builds here. Any of them may hold the files of another revision.
-UNTRUSTED_FOLDER = "revisions"
 BUILT_MARKER = "built"
 SIZE_VARIABLE = "SPLITBRAIN_BUILD_CACHE_GB"
 DEFAULT_SIZE_GB = 5.0
@@ -92,10 +90,6 @@ class BuildCache:
         failed = [entry for entry in revisions if entry not in built]
         for entry in (*select_unused(built), *select_unused(failed, keep=0), *select_unused(workspaces)):
             _remove_unless_locked(entry)
-        # An earlier release takes no lock, and may still run what it has used within a day.
-        for folder in select_unused((self._root / UNTRUSTED_FOLDER).glob("*"), keep=0):
-            with contextlib.suppress(OSError):
-                remove_folder(folder)
         sizes = {entry: _measure_bytes(entry) for entry in (*revisions, *workspaces)}
         excess = sum(sizes.values()) - self._max_bytes
         # The last failed build stays, because its error message names its folder.

@@ -97,9 +97,15 @@ def test_the_loader_reports_mistakes_around_roles(tmp_path, body, message):
         load(tmp_path, body)
 
 
-def test_an_older_adapter_may_use_the_new_names_for_something_else(tmp_path):
-    capabilities = load(tmp_path, "roles = {'n1': 'primary'}\nfaults = [1]\ndef ready(self, node): ...")
-    assert (capabilities.roles, capabilities.default_faults, capabilities.has_readiness_check) == ((), None, False)
+def test_an_adapter_without_roles_has_default_faults_but_must_mark_its_readiness_check(tmp_path):
+    capabilities = load(tmp_path, "faults = 'kill'\ndef ready(self, node): ...")
+    assert (capabilities.roles, capabilities.default_faults, capabilities.has_readiness_check) == ((), "kill", False)
+
+
+@pytest.mark.parametrize("body", ["roles = {'n1': 'primary'}", "roles = 'db'", "def roles(self): ..."])
+def test_roles_of_another_type_are_refused(tmp_path, body):
+    with pytest.raises(AdapterError, match=r"Store\.roles"):
+        load(tmp_path, body)
 
 
 def test_an_adapter_without_roles_can_mark_its_readiness_check(tmp_path):
@@ -107,8 +113,7 @@ def test_an_adapter_without_roles_can_mark_its_readiness_check(tmp_path):
     assert load(tmp_path, body).has_readiness_check
 
 
-def test_a_property_called_roles_is_read_only_if_the_adapter_uses_roles(tmp_path):
-    assert load(tmp_path, "@property\ndef roles(self): raise OSError('no cluster')").roles == ()
+def test_roles_may_be_a_property(tmp_path):
     assert load(tmp_path, "@property\ndef roles(self): return {'db': Role()}").roles[0].nodes == ("db",)
 
 

@@ -308,14 +308,14 @@ def test_old_unused_revisions_are_evicted(store):
 
 
 @pytest.mark.parametrize("is_old", [True, False])
-def test_failed_builds_and_those_of_earlier_releases_are_evicted(store, tmp_path, is_old):
-    leftovers = [tmp_path / "cache/splitbrain" / name for name in ("store-builds/revisions/failed", "revisions/store")]
+def test_failed_builds_are_evicted(store, tmp_path, is_old):
+    leftovers = [tmp_path / "cache/splitbrain" / name for name in ("store-builds/revisions/failed",)]
     for folder in leftovers:
         (folder / "clone").mkdir(parents=True)
         if is_old:
             os.utime(folder, (0, 0))
     build(store)
-    assert [folder.exists() for folder in leftovers] == [not is_old] * 2
+    assert [folder.exists() for folder in leftovers] == [not is_old]
 
 
 def test_the_size_limit_spares_the_builds_that_are_in_use(store, tmp_path, monkeypatch):
