@@ -13,6 +13,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.api import LINEARIZABLE
+from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
+from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.declarations.consistency_levels import list_unpromised_requests
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
@@ -128,7 +130,9 @@ class CheckFixture:
 
     @property
     def skipped_requests(self) -> list[str]:
-        return [*self.capabilities.skip_requests, *list_unpromised_requests(self.capabilities.consistency_model)]
+        unsupported = UNSUPPORTED_KINDS if self.cluster.adapter.name == BUILTIN else ()
+        unpromised = list_unpromised_requests(self.capabilities.consistency_model)
+        return [*self.capabilities.skip_requests, *unpromised, *unsupported]
 
     @property
     def expects_fresh_reads(self) -> bool:
