@@ -35,9 +35,9 @@ def prune_node_files(
     can be kept. The callback is slow, so it is called only if the files exceed the limit. The byte ranges in
     `error_ranges` are kept too.
     """
-    paths, remaining_bytes = _list_node_files(run), MAX_NODE_FILES_BYTES
-    if sum(map(_measure_bytes, paths)) <= remaining_bytes:
+    if not has_excess_files(run):
         return 0
+    paths, remaining_bytes = _list_node_files(run), MAX_NODE_FILES_BYTES
     for path in paths:
         with contextlib.suppress(OSError):
             _make_sparse_if_preallocated(path)
@@ -59,6 +59,10 @@ def prune_node_files(
         if new_size < size:
             removed_bytes[path] = size - new_size
     return _record_removal(run, removed_bytes)
+
+
+def has_excess_files(run: Path) -> bool:
+    return sum(map(_measure_bytes, _list_node_files(run))) > MAX_NODE_FILES_BYTES
 
 
 def delete_node_files(run: Path) -> int:

@@ -23,7 +23,7 @@ from splitbrain.harness.campaigns.progress_journal import (
     read_campaign_metadata,
     write_campaign_metadata,
 )
-from splitbrain.harness.campaigns.retention import prune_unfinished_runs
+from splitbrain.harness.campaigns.retention import prune_killed_runs
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.search.history_file import set_aside_damaged_histories
@@ -79,7 +79,7 @@ class NightRepair:
         report = self._read_report(folder, metadata)
         write_campaign_outputs(report)
         write_campaign_metadata(folder, replace(report.metadata, ended=True))
-        prune_unfinished_runs(folder, metadata)
+        prune_killed_runs(folder, metadata)
         if count := sum(group.status != GroupStatus.KNOWN for group in report.groups):
             yield (
                 f"The interrupted night {folder.name} has {format_count(count, 'failure')} without a mark:"

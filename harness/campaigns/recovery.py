@@ -19,6 +19,7 @@ from splitbrain.harness.campaigns.jobs import (
     is_interrupted_without_failure,
     summarize_run_for_campaign,
 )
+from splitbrain.harness.campaigns.killed_runs import limit_node_files
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell, make_job_to_rerun_failing_seed
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
@@ -120,7 +121,10 @@ def recover_runs_missing_from_journal(
         key = stored.plan.job_key or _guess_job_key(cells, stored)
         if key is None or key in skip or only not in {None, key}:
             continue
-        if record := _recover_result(path.parent, stored, progress):
+        record = _recover_result(path.parent, stored, progress)
+        if only:  # Tonight's further runs need the space.
+            limit_node_files(path.parent)
+        if record:
             cell_index, number, is_rerun = key
             yield JobResult(cell_index, number, record, [summarize_run_for_campaign(record)], is_rerun=is_rerun)
 

@@ -7,10 +7,8 @@ summary, tables and pages.
 
 from __future__ import annotations
 
-import contextlib
 import datetime as dt
 import shutil
-import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
@@ -23,6 +21,7 @@ from splitbrain.harness.campaigns.config import Campaign, Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
 from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.nights import read_night
+from splitbrain.harness.campaigns.killed_runs import limit_node_files
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.output.failure_pages import list_example_runs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
@@ -34,7 +33,7 @@ from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
 from splitbrain.harness.run_dir import MIN_FREE_BYTES
-from splitbrain.harness.run_pruning import delete_node_files, prune_node_files
+from splitbrain.harness.run_pruning import delete_node_files
 from splitbrain.harness.util.files import lock_folder
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.secrets.references import list_known_secrets
@@ -63,7 +62,7 @@ class _DeletableRun(msgspec.Struct, frozen=True):
 
 def delete_expired_runs(report: CampaignReport, retention: Retention, progress: ProgressReporter) -> None:
     """Applies `[keep]` after a night, to its runs and to those of earlier campaigns with the same name."""
-    prune_unfinished_runs(report.folder, report.metadata)
+    prune_killed_runs(report.folder, report.metadata)
     if not retention.days and not retention.gigabytes:
         return
     results = report.folder.parent
@@ -75,13 +74,10 @@ def delete_expired_runs(report: CampaignReport, retention: Retention, progress: 
         progress.print_message(sentence)
 
 
-def prune_unfinished_runs(night: Path, metadata: CampaignMetadata) -> None:
-    """A run that was killed has not limited its nodes' files itself."""
-    for folder in _list_unfinished_runs(night):
-        mask_folder(folder)  # Pruning could cut a secret in two.
-        if metadata.may_be_pruned:
-            with contextlib.suppress(OSError):
-                prune_node_files(folder, time.time)
+def prune_killed_runs(night: Path, metadata: CampaignMetadata | None) -> int:
+    """Returns the number of bytes removed. A run may also have been killed after it had stored its outcome."""
+    mask_unfinished_runs(night)
+    return sum(map(limit_node_files, _list_run_folders(night))) if metadata and metadata.may_be_pruned else 0
 
 
 def mask_unfinished_runs(night: Path) -> None:
@@ -99,6 +95,8 @@ def make_room(results: Path, campaign: Campaign, known: Sequence[KnownFailure]) 
     """Frees space before a night if there is little, and says what it has deleted."""
     if not _lacks_space(results):
         return
+    if removed := sum(prune_killed_runs(*night) for night in _lock_idle_nights(results, campaign.name)):
+        yield f"The disk was nearly full, so the nodes' files of killed runs were cut ({removed / GIGABYTE:.2g} GB)."
     nights = [night for night in map(read_night, list_campaign_folders(results, campaign.name)) if night]
     lives = derive_lives(results, [night for night in nights if night.ended], known).values()
     examples = {str(results / run) for run in list_example_runs(lives)}
@@ -165,20 +163,24 @@ def _list_run_folders(night: Path) -> list[Path]:
     return [path.parent for pattern in RUN_PATTERNS for path in night.glob(pattern)]
 
 
+def _lock_idle_nights(results: Path, campaign: str) -> Iterator[tuple[Path, CampaignMetadata | None]]:
+    """Holds the lock of each night until the next is asked for."""
+    for night in list_campaign_folders(results, campaign):
+        if (night / METADATA_FILE).exists():
+            with lock_folder(night, wait=False) as has_lock:
+                if has_lock:
+                    yield night, read_campaign_metadata(night)
+
+
 def _list_deletable_runs(
     results: Path, campaign: str, known: Sequence[KnownFailure], examples: Collection[str]
 ) -> list[_DeletableRun]:
     """Returns the oldest first. Leaves out the examples, and the runs of nights that are in progress."""
     runs = []
-    for night in list_campaign_folders(results, campaign):
-        if not (night / METADATA_FILE).exists():
-            continue
-        metadata = read_campaign_metadata(night)
+    for night, metadata in _lock_idle_nights(results, campaign):
         may_be_pruned = bool(metadata and metadata.may_be_pruned)
-        with lock_folder(night, wait=False) as has_lock:
-            for folder in _list_run_folders(night) if has_lock else ():
-                if str(folder) not in examples:
-                    runs.append(_inspect_run_folder(folder, known, may_be_pruned=may_be_pruned))
+        folders = (folder for folder in _list_run_folders(night) if str(folder) not in examples)
+        runs += [_inspect_run_folder(folder, known, may_be_pruned=may_be_pruned) for folder in folders]
     return sorted(filter(None, runs), key=lambda run: run.started)
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import re
-import stat
 import sys
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -27,9 +26,9 @@ from splitbrain.harness.net.netns.private_mounts import SHARED_FOLDERS, TMP
 from splitbrain.harness.net.network_fault_interface import ProcessHandle
 from splitbrain.harness.process.ledger import TEMP_FOLDER_PREFIX
 from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.programs import is_program
 
 ABSOLUTE_PATH = re.compile(r"(?<![\w./])/[^\s:=,;'\"*]+")
-PROGRAM_SUFFIXES = frozenset({".beam", ".class", ".dll", ".jar", ".js", ".py", ".rb", ".so"})
 MAX_INSPECTED_FILES = 500
 
 
@@ -126,9 +125,5 @@ def _is_needed(path: Path) -> bool:
     if any(part.startswith(TEMP_FOLDER_PREFIX) for part in path.parts):
         return True
     with suppress(OSError):
-        return path.is_file() or any(map(_is_program, islice(path.rglob("*"), MAX_INSPECTED_FILES)))
+        return path.is_file() or any(map(is_program, islice(path.rglob("*"), MAX_INSPECTED_FILES)))
     return False
-
-
-def _is_program(path: Path) -> bool:
-    return path.is_file() and (path.suffix in PROGRAM_SUFFIXES or bool(path.stat().st_mode & stat.S_IXUSR))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from enum import StrEnum
 
 import msgspec
@@ -23,7 +24,9 @@ class Resource(StrEnum):
         return f"SPLITBRAIN_{self.name}" if self is Resource.PROCESSES else f"SPLITBRAIN_{self.name}_GB"
 
     def format_amount(self, amount: float) -> str:
-        return f"{amount:,.0f} processes and threads" if self is Resource.PROCESSES else f"{amount / MEGABYTE:,.0f} MB"
+        if self is Resource.PROCESSES:
+            return f"{amount:,.0f} processes and threads"
+        return f"{math.ceil(amount / MEGABYTE):,} MB"
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

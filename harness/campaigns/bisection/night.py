@@ -24,6 +24,7 @@ from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import interrupt_after
@@ -130,6 +131,8 @@ class NightBisections:
                 culprits = frozenset(culprit.commit for culprit in found if culprit)
                 try:
                     search.advance(has_time_for, self._max_jobs, culprits, self._progress, save)
+                except ResultsWriteError as error:
+                    search.bisection = replace(search.bisection, reason=f"{error}; {UNFINISHED_REASON}")
                 except Exception as error:  # The other searches must go on.
                     logger.exception("the bisection of %s has ended with an error", search.bisection.name)
                     problem = f"{type(error).__name__}: {error}".partition("\n")[0]

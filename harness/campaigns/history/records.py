@@ -85,7 +85,7 @@ class BrokenBuild(msgspec.Struct, frozen=True):
 
     @property
     def title(self) -> str:
-        return f"The build {self.identity.describe(self.build)} does not {'start' if self.compiles else 'compile'}"
+        return f"The build {self.identity.describe(self.build)} {'does not start' if self.compiles else 'has failed'}"
 
     def describe_start(self) -> str:
         if self.is_fixed:

@@ -95,7 +95,7 @@ def test_trouble_of_the_machine_is_no_broken_build(tmp_path, error, is_broken):
 @pytest.mark.parametrize(
     "line, title, error",
     [
-        ("def (", "does not compile", "SyntaxError"),
+        ("def (", "has failed", "SyntaxError"),
         pytest.param("import nothing_like_it", "does not start", "nothing_like_it", marks=pytest.mark.thorough),
     ],
 )
@@ -113,7 +113,7 @@ def test_night_ends_early_with_the_error_and_the_commits(tmp_path, splitbrain, l
     server.write_text(f"{line}\n{server.read_text()}")
     commit_all(server.parent, "Break <it>")
     status, night = play(40)
-    assert (status == 2) == (title == "does not compile")
+    assert (status == 2) == (title == "has failed")
     assert status
     assert len(night["runs"]) <= 3
     page = Path(night["campaign"], "index.html").read_text().partition("</style>")[2].partition("</section>")[0]

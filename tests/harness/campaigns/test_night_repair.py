@@ -172,3 +172,11 @@ def test_killed_run_keeps_no_more_than_another(tmp_path, monkeypatch):
 
     night = run_fake_campaign(tmp_path, FakeRunner(leave_killed_run), CAMPAIGN).folder
     assert (len(list(night.glob("*/nodes/left-out.txt"))), list(night.rglob("large"))) == (4, [])
+
+
+def test_flood_of_a_run_that_was_killed_after_its_verdict_stops_no_night(tmp_path, monkeypatch):
+    (log, *_) = add_logs(play(tmp_path, [GENERIC_VIOLATION]))
+    monkeypatch.setattr("splitbrain.harness.run_pruning.MAX_NODE_FILES_BYTES", 100)
+    shrink_disk(monkeypatch, [log], 0)
+    assert "the nodes' files of killed runs were cut" in read_page(play(tmp_path))
+    assert (log.parents[1] / "left-out.txt").exists()

@@ -18,6 +18,7 @@ from pathlib import Path
 from splitbrain.harness.cache_directory import cache_folder, select_unused
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import LOCK_FILE_NAME, is_traversable_by_all_users, lock_folder
+from splitbrain.harness.util.programs import is_program
 
 ROOT_CACHE_FOLDER = Path("/var/cache")
 BUILDS_FOLDER = "store-builds"
@@ -48,7 +49,7 @@ class CacheEntry:
 
     def mark_as_built(self) -> None:
         files = (Path(parent, name) for parent, _, names in os.walk(self.clone) for name in names)
-        programs = (path for path in files if path.exists() and (path.suffix == ".jar" or os.access(path, os.X_OK)))
+        programs = filter(is_program, files)
         self._built_marker.write_bytes(b"\0".join(bytes(path.relative_to(self.clone)) for path in programs))
 
     def clear(self) -> None:

@@ -273,9 +273,10 @@ def test_reuse_needs_a_boolean(store, tmp_path):
         set_up(write_adapter(tmp_path, reuse="'no'"), "HEAD")
 
 
-def test_a_cached_build_that_lacks_its_program_is_built_again(store):
-    make = ("sh", "-c", "touch server; chmod +x server")
-    program = build_store_from_source(store, "git:HEAD", make, ignore_message).folder / "server"
+@pytest.mark.parametrize("name", ["server", "server.py"])
+def test_a_cached_build_that_lacks_its_program_is_built_again(store, name):
+    make = ("sh", "-c", "touch server server.py; chmod +x server")
+    program = build_store_from_source(store, "git:HEAD", make, ignore_message).folder / name
     program.unlink()
     assert build_store_from_source(store, "git:HEAD", make, ignore_message).folder == program.parent
     assert program.exists()
