@@ -44,10 +44,9 @@ def _override_conversion(parameter: Any) -> None:
 
 
 def _convert_value(value: Any, annotation: Any) -> Any:
-    is_list = get_origin(annotation) is list
     if value is None:
-        return () if is_list else None
-    if is_list and isinstance(value, list | tuple):
+        return None
+    if get_origin(annotation) is list and isinstance(value, list | tuple):
         return [_convert_value(item, *get_args(annotation)) for item in value]
     if annotation in _NUMBER_PATTERNS and re.fullmatch(_NUMBER_PATTERNS[annotation], str(value)):
         return annotation(value)
