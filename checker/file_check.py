@@ -1,6 +1,6 @@
-"""Checks a history file. This is the logic behind `splitbrain check FILE` and `python -m checker FILE`.
+"""Checks a history file. This is the logic behind `splitbrain check FILE`.
 
-Printing and exit statuses belong to those two commands, and deciding the verdict belongs to `check.py`.
+Printing and exit statuses belong to that command, and deciding the verdict belongs to `check.py`.
 """
 
 from __future__ import annotations

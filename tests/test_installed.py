@@ -31,12 +31,6 @@ MODULES_NOT_IMPORTED_BY_CHECKER = (
     "rich",
     "jinja2",
 )
-INVALID_HISTORY = """
-{"process": 0, "type": "invoke", "f": "write", "value": 1}
-{"process": 0, "type": "ok", "f": "write", "value": 1}
-{"process": 1, "type": "invoke", "f": "read", "value": null}
-{"process": 1, "type": "ok", "f": "read", "value": 2}
-"""
 
 
 def run_command(*command: str | Path, cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -102,16 +96,6 @@ def test_documented_model_runs_with_only_the_checker_libraries(installed_python:
     for block in documented_model_examples():
         process = run_command(installed_python, "-W", "error", "-c", block, cwd=tmp_path)
         assert (process.returncode, process.stderr) == (0, ""), block
-
-
-@pytest.mark.thorough
-@pytest.mark.slow
-def test_checker_command_runs_with_only_the_checker_libraries(installed_python: Path, tmp_path: Path) -> None:
-    (tmp_path / "stale.jsonl").write_text(INVALID_HISTORY.strip() + "\n")
-    process = run_command(
-        installed_python, "-m", "splitbrain.checker", "stale.jsonl", "--model", "register", "--json", cwd=tmp_path
-    )
-    assert (process.returncode, json.loads(process.stdout)["verdict"]) == (1, "invalid"), process.stderr
 
 
 def test_importing_the_checker_loads_no_other_package_and_no_heavy_library() -> None:

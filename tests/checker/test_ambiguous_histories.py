@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, Model, ModelError, Op, Verdict, check, make_model
-from splitbrain.checker.__main__ import main
 from splitbrain.checker.file_check import check_file
 from splitbrain.checker.models.locks import FencingLock
 from splitbrain.checker.models.registers import Register
+from tests.support.checker.command_line import run_check
 from tests.support.checker.concurrent_clients import Event, sequential_events
 
 Call = tuple[Event, Event]
@@ -178,7 +178,7 @@ def test_a_subclass_of_a_built_in_model_does_not_take_false_for_a_success(
 @pytest.mark.parametrize("result,status", [("a", 0), ("b", 1)])
 def test_follow_ignores_the_case_of_functions(tmp_path: Path, options: list[str], result: str, status: int) -> None:
     path = save_history(tmp_path, call("PUT", "a"), call("Get", None, result))
-    assert main([str(path), "--follow", "--idle", "0.01", *options]) == status
+    assert run_check([str(path), "--follow", "--idle", "0.01", *options]) == status
 
 
 @pytest.mark.parametrize("layout", ["table", "events"])

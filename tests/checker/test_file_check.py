@@ -1,4 +1,4 @@
-"""Tests `splitbrain check FILE` and `python -m checker FILE`.
+"""Tests `splitbrain check FILE`.
 
 Bad input must produce a message with its location and exit status 2, never a traceback.
 """
@@ -11,7 +11,6 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from typing import Any, Self
@@ -20,13 +19,11 @@ import pytest
 
 from splitbrain import checker
 from splitbrain.checker import Interrupted, Op, Verdict, make_model
-from splitbrain.checker.__main__ import main
 from splitbrain.checker.file_check import parse_memory_size
 from splitbrain.checker.formats import history_loader
 from splitbrain.checker.witness import find_linearization_error
-from splitbrain.harness.__main__ import run_command_line
 from tests.support.checker import random_histories as simulate
-from tests.support.sampling import tiered_params
+from tests.support.checker.command_line import run_check
 
 INVOKE = '{"i":0,"t":5,"type":"invoke","process":0,"f":"write","key":"k","value":1}\n'
 OK = '{"i":1,"t":6,"type":"ok","process":0,"f":"write","key":"k","value":1}\n'
@@ -49,20 +46,6 @@ DOCUMENTED_KEYS = {
     "explanation",
 }
 """The output of `check --json` has at least these keys."""
-
-EntryPoint = Callable[[list[str]], int]
-
-
-def run_splitbrain_check(arguments: list[str]) -> int:
-    return run_command_line(["check", *arguments])
-
-
-@pytest.fixture(params=[main, run_splitbrain_check], ids=["python -m checker", "splitbrain check"])
-def run_check(request: pytest.FixtureRequest) -> EntryPoint:
-    """Runs the test once for each command-line entry point of the checker."""
-    entry_point: EntryPoint = request.param
-    return entry_point
-
 
 BAD_FILES: dict[str, tuple[bytes, str]] = {
     "torn": (GOOD.encode() + INVOKE.encode()[:20], "line 3: the file is truncated: expected one JSON object per line"),
@@ -119,7 +102,7 @@ BAD_FILES: dict[str, tuple[bytes, str]] = {
 
 @pytest.mark.parametrize("name", BAD_FILES)
 def test_bad_file_exits_with_status_2_and_a_located_message(
-    name: str, tmp_path: Path, run_check: EntryPoint, capsys: pytest.CaptureFixture[str]
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     data, message = BAD_FILES[name]
     (tmp_path / name).write_bytes(data)
@@ -158,7 +141,6 @@ def test_bad_option_exits_with_status_2_and_a_message(
     arguments: list[str],
     message: str,
     tmp_path: Path,
-    run_check: EntryPoint,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -174,7 +156,7 @@ def test_bad_option_exits_with_status_2_and_a_message(
 @pytest.mark.parametrize("budget", ["0", "-1", "nan", "soon"])
 def test_budget_must_be_a_positive_duration(budget: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "good").write_text(GOOD)
-    assert run_splitbrain_check([str(tmp_path / "good"), "--budget", budget]) == 2
+    assert run_check([str(tmp_path / "good"), "--budget", budget]) == 2
     assert "--budget" in capsys.readouterr().err
 
 
@@ -182,17 +164,12 @@ def test_budget_must_be_a_positive_duration(budget: str, tmp_path: Path, capsys:
 @pytest.mark.parametrize(
     "text", [STALE, STALE.replace("\n", "\r\n"), STALE.replace("\n", "\r"), STALE.rstrip(), "\n\n" + STALE + "\n"]
 )
-@pytest.mark.parametrize("run_check", tiered_params([main, run_splitbrain_check], gate=[main]))
-def test_encodings_and_line_endings_do_not_change_the_verdict(
-    text: str, encoding: str, tmp_path: Path, run_check: EntryPoint
-) -> None:
+def test_encodings_and_line_endings_do_not_change_the_verdict(text: str, encoding: str, tmp_path: Path) -> None:
     (tmp_path / "h").write_bytes(text.encode(encoding))
     assert run_check([str(tmp_path / "h"), "--model", "register"]) == 1
 
 
-def test_torn_tail_is_dropped_on_request_with_a_warning(
-    tmp_path: Path, run_check: EntryPoint, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_torn_tail_is_dropped_on_request_with_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "torn").write_bytes(BAD_FILES["torn"][0])
     assert run_check([str(tmp_path / "torn"), "--model", "register", "--allow-torn-tail", "--json"]) == 0
     out, err = capsys.readouterr()
@@ -202,7 +179,7 @@ def test_torn_tail_is_dropped_on_request_with_a_warning(
 
 @pytest.mark.parametrize("text,status,verdict", [(GOOD, 0, "valid"), (STALE, 1, "invalid")])
 def test_json_has_the_documented_keys_and_nothing_else_is_printed(
-    text: str, status: int, verdict: str, tmp_path: Path, run_check: EntryPoint, capsys: pytest.CaptureFixture[str]
+    text: str, status: int, verdict: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "h").write_text(text)
     assert run_check([str(tmp_path / "h"), "--model", "register", "--json"]) == status
@@ -219,7 +196,7 @@ def test_json_has_the_documented_keys_and_nothing_else_is_printed(
 
 
 def test_help_shows_examples(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_splitbrain_check(["--help"]) == 0
+    assert run_check(["--help"]) == 0
     page = capsys.readouterr().out
     assert "splitbrain check history.edn --model register --init 0 --json" in page
     assert "Exit status: 0 valid, 1 invalid, 2" in page
@@ -249,18 +226,16 @@ def test_workload_option_selects_the_operations_and_the_model(
     ]
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps(event) + "\n" for event in events))
-    assert run_splitbrain_check([str(path)]) == 2
+    assert run_check([str(path)]) == 2
     assert "it has several workloads (append, register)" in capsys.readouterr().err
-    assert run_splitbrain_check([str(path), "--workload", "append", "--json"]) == 0
+    assert run_check([str(path), "--workload", "append", "--json"]) == 0
     output = json.loads(capsys.readouterr().out)
     assert (output["model"], output["operations"]) == ("append", 1)
-    assert run_splitbrain_check([str(path), "--workload", "register", "--model", "append"]) == 2
+    assert run_check([str(path), "--workload", "register", "--model", "append"]) == 2
 
 
 @pytest.mark.parametrize("text", ["", "\n"])
-def test_empty_history_is_rejected(
-    text: str, run_check: EntryPoint, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_empty_history_is_rejected(text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Otherwise, a broken recorder would make the check pass."""
     (tmp_path / "empty.jsonl").write_text(text)
     assert run_check([str(tmp_path / "empty.jsonl"), "--model", "register"]) == 2
@@ -284,9 +259,7 @@ def test_memory_size_is_parsed_with_its_unit(text: str, size_bytes: int) -> None
 
 
 @pytest.mark.parametrize("text", ["", "GiB", "-1GB", "0", "1XB", "nan", "1e3"])
-def test_invalid_memory_size_is_rejected(
-    text: str, run_check: EntryPoint, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_invalid_memory_size_is_rejected(text: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "h").write_text(GOOD)
     assert run_check([str(tmp_path / "h"), "--model", "register", f"--memory={text}"]) == 2
     out, err = capsys.readouterr()
@@ -297,9 +270,7 @@ def test_invalid_memory_size_is_rejected(
 READ = '{"type":"invoke","process":1,"f":"read","key":"l"}\n'
 
 
-def test_model_is_inferred_if_only_one_knows_all_functions(
-    run_check: EntryPoint, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_model_is_inferred_if_only_one_knows_all_functions(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "h"
     for text, model in (
         (GOOD, "cas-register"),
@@ -318,9 +289,7 @@ def test_model_is_inferred_if_only_one_knows_all_functions(
         assert message in capsys.readouterr().err
 
 
-def test_step_budget_is_deterministic(
-    run_check: EntryPoint, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_step_budget_is_deterministic(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """With sixteen clients, few distinct values and long operations, no near-linear algorithm applies."""
     history = simulate.register_history(Random(5), operations=150, clients=16, unanswered=0.3, values=4)
     lines = []
@@ -344,16 +313,16 @@ def test_worst_verdict_of_several_files_is_the_result(tmp_path: Path, capsys: py
     (tmp_path / "good").write_text(GOOD)
     (tmp_path / "stale").write_text(STALE)
     paths = [str(tmp_path / name) for name in ("good", "stale", "good")]
-    assert run_splitbrain_check(paths) == 1
+    assert run_check(paths) == 1
     assert capsys.readouterr().out.count("2 operations") == 1
-    assert run_splitbrain_check([*paths, "--json"]) == 1
+    assert run_check([*paths, "--json"]) == 1
     output = json.loads(capsys.readouterr().out)
     assert output["verdict"] == "invalid"
     assert [(run["file"], run["verdict"]) for run in output["runs"]] == list(
         zip(paths, ["valid", "invalid", "valid"], strict=True)
     )
-    assert run_splitbrain_check([paths[0], paths[2]]) == 0
-    assert run_splitbrain_check([*paths, "--follow"]) == 2
+    assert run_check([paths[0], paths[2]]) == 0
+    assert run_check([*paths, "--follow"]) == 2
 
 
 @pytest.mark.parametrize("file_names", [("stale", "missing"), ("missing", "torn", "stale")])
@@ -364,11 +333,11 @@ def test_unreadable_file_does_not_hide_a_violation_in_another(
     (tmp_path / "stale").write_text(STALE)
     (tmp_path / "torn").write_bytes(BAD_FILES["torn"][0])
     paths = [str(tmp_path / name) for name in file_names]
-    assert run_splitbrain_check([*paths, "--model", "register"]) == 1
+    assert run_check([*paths, "--model", "register"]) == 1
     out, err = capsys.readouterr()
     assert "invalid" in out
     assert f"cannot read {tmp_path / 'missing'}: No such file or directory" in err
-    assert run_splitbrain_check([*paths, "--model", "register", "--json"]) == 1
+    assert run_check([*paths, "--model", "register", "--json"]) == 1
     out, err = capsys.readouterr()
     output = json.loads(out)
     assert output["verdict"] == "invalid"
@@ -386,15 +355,15 @@ def test_unreadable_file_sets_the_exit_status_if_there_is_no_violation(
 ) -> None:
     (tmp_path / "good").write_text(GOOD)
     paths = [str(tmp_path / name) for name in ("good", "missing")]
-    assert run_splitbrain_check(paths) == 2
+    assert run_check(paths) == 2
     out, err = capsys.readouterr()
     assert "valid" in out
     assert "No such file or directory" in err
-    assert run_splitbrain_check([*paths, "--json"]) == 2
+    assert run_check([*paths, "--json"]) == 2
     output = json.loads(capsys.readouterr().out)
     assert output["verdict"] == "unknown"  # The missing file could have had a violation.
     assert [run.get("verdict") for run in output["runs"]] == ["valid", None]
-    assert run_splitbrain_check([*paths, "--model", "append", "--init", "3"]) == 2
+    assert run_check([*paths, "--model", "append", "--init", "3"]) == 2
     assert capsys.readouterr().err.count("the initial value of model append must be a list, not 3") == 1
 
 
@@ -406,10 +375,10 @@ def test_run_folder_can_be_given_instead_of_its_history(
     run.mkdir(parents=True)
     (run / "history.jsonl").write_text(STALE)
     Path("results/latest").symlink_to(run.relative_to("results"))
-    assert run_splitbrain_check(["results/latest", "--model", "register", "--json"]) == 1
+    assert run_check(["results/latest", "--model", "register", "--json"]) == 1
     assert json.loads(capsys.readouterr().out)["operations"] == 2
     Path("good").write_text(GOOD)
-    assert run_splitbrain_check(["good", "results/latest", "--json"]) == 1
+    assert run_check(["good", "results/latest", "--json"]) == 1
     assert [row["file"] for row in json.loads(capsys.readouterr().out)["runs"]] == [
         "good",
         "results/latest/history.jsonl",
@@ -434,21 +403,21 @@ APPENDS = APPENDS.replace('"process":0', '"process":5').replace('"process":1', '
 
 def test_every_workload_in_a_run_folder_is_checked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     run = make_run_folder(tmp_path / "run", register=STALE, append=APPENDS)
-    assert run_splitbrain_check([str(run), "--json"]) == 1
+    assert run_check([str(run), "--json"]) == 1
     output = json.loads(capsys.readouterr().out)
     results = [(row["workload"], row["model"], row["verdict"]) for row in output["runs"]]
     assert results == [("register", "cas-register", "invalid"), ("append", "append", "valid")]
     assert output["verdict"] == "invalid"
-    assert run_splitbrain_check([str(run), "--workload", "append", "--json"]) == 0
+    assert run_check([str(run), "--workload", "append", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["verdict"] == "valid"
-    assert run_splitbrain_check([str(run), "--model", "append", "--json"]) == 0
+    assert run_check([str(run), "--model", "append", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["model"] == "append"
 
 
 def test_workload_of_a_run_folder_determines_the_model(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A history of only reads fits several models, so the workload's name must decide."""
     run = make_run_folder(tmp_path / "run", register=GOOD.replace("write", "read"))
-    assert run_splitbrain_check([str(run), "--json"]) == 1  # No operation wrote the 1 that was read.
+    assert run_check([str(run), "--json"]) == 1  # No operation wrote the 1 that was read.
     assert json.loads(capsys.readouterr().out)["model"] == "cas-register"
 
 
@@ -457,15 +426,13 @@ def test_witness_for_several_workloads_requires_the_workload_option(
 ) -> None:
     run = make_run_folder(tmp_path / "run", register=GOOD, append=APPENDS)
     arguments = [str(run), "--witness", str(tmp_path / "order")]
-    assert run_splitbrain_check(arguments) == 2
+    assert run_check(arguments) == 2
     assert "give --workload register or append with it" in capsys.readouterr().err
-    assert run_splitbrain_check([*arguments, "--workload", "append"]) == 0
+    assert run_check([*arguments, "--workload", "append"]) == 0
     assert (tmp_path / "order").exists()
 
 
-def test_witness_is_written_only_for_a_valid_history(
-    run_check: EntryPoint, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_witness_is_written_only_for_a_valid_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path, witness_path = tmp_path / "h", tmp_path / "order"
     read = (
         GOOD.replace('"i":0,', "").replace('"i":1,', "").replace("write", "read").replace('"process":0', '"process":1')
@@ -482,9 +449,7 @@ def test_witness_is_written_only_for_a_valid_history(
 
 
 @pytest.mark.parametrize("link", ["same", "symlink", "hardlink"])
-def test_witness_never_overwrites_the_history(
-    link: str, run_check: EntryPoint, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_witness_never_overwrites_the_history(link: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path, witness_path = tmp_path / "h", tmp_path / "order"
     path.write_text(GOOD)
     if link == "same":
@@ -512,9 +477,9 @@ class FullDisk:
 
 
 def test_witness_write_errors_name_the_file_and_set_the_exit_status(
-    run_check: EntryPoint, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A full disk is an infrastructure error (status 4), but the standalone checker has no such status."""
+    """A full disk is an infrastructure error (status 4)."""
     path, witness_path = tmp_path / "h", tmp_path / "no" / "order"
     path.write_text(GOOD)
     arguments = [str(path), "--model", "register", "--witness", str(witness_path)]
@@ -523,7 +488,7 @@ def test_witness_write_errors_name_the_file_and_set_the_exit_status(
     assert "cannot write" in err
     assert f"{witness_path}: No such file or directory" in err
     monkeypatch.setattr("splitbrain.checker.file_check.open", lambda *_: FullDisk(), raising=False)
-    assert run_check(arguments) == {main: 2, run_splitbrain_check: 4}[run_check]
+    assert run_check(arguments) == 4
     assert f"{witness_path}: No space left on device" in capsys.readouterr().err
 
 
@@ -554,7 +519,6 @@ def test_ctrl_c_prints_the_partial_verdict(
     verdict: str,
     status: int,
     tmp_path: Path,
-    run_check: EntryPoint,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -563,8 +527,7 @@ def test_ctrl_c_prints_the_partial_verdict(
     def raise_interrupted(*_: Any, **__: Any) -> Verdict:
         raise Interrupted(Verdict(verdict=verdict, per_key=[{"key": 1, "verdict": verdict}]))
 
-    for patch_target in ("splitbrain.checker.__main__.check_file", "splitbrain.harness.commands.check.check_file"):
-        monkeypatch.setattr(patch_target, raise_interrupted)
+    monkeypatch.setattr("splitbrain.harness.commands.check.check_file", raise_interrupted)
     (tmp_path / "h").write_text(GOOD)
     assert run_check([str(tmp_path / "h"), "--model", "register", "--json"]) == status
     output = json.loads(capsys.readouterr().out)
@@ -581,7 +544,6 @@ def test_ctrl_c_prints_the_partial_verdict(
 def test_ctrl_c_before_any_result_prints_unknown(
     patch_target: str,
     tmp_path: Path,
-    run_check: EntryPoint,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -602,7 +564,7 @@ def interrupt(*_: Any, **__: Any) -> Any:
 
 
 def test_ctrl_c_during_explanation_or_witness_keeps_the_verdict(
-    tmp_path: Path, run_check: EntryPoint, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """After Ctrl-C, the exit status is 1 if a violation was proved, and otherwise 3."""
     monkeypatch.setattr("splitbrain.checker.explain.explanation.add_explanation_to_verdict", interrupt)
@@ -632,7 +594,7 @@ def test_ctrl_c_reports_the_files_that_were_already_checked(
         (tmp_path / name).write_text(text)
     for first, first_verdict, status, verdict in (("stale", "invalid", 1, "invalid"), ("good", "valid", 3, "unknown")):
         paths = [str(tmp_path / name) for name in (first, "cut", "good")]
-        assert run_splitbrain_check([*paths, "--model", "register", "--json"]) == status
+        assert run_check([*paths, "--model", "register", "--json"]) == status
         output = json.loads(capsys.readouterr().out)
         assert output["verdict"] == verdict
         assert [run["verdict"] for run in output["runs"]] == [first_verdict, "unknown"]
@@ -647,7 +609,7 @@ CONTRADICTORY_TIMES = """{"process":0,"type":"invoke","f":"write","value":1,"tim
 
 
 def test_verdict_that_depends_on_contradictory_times_is_rejected(
-    tmp_path: Path, run_check: EntryPoint, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "h"
     path.write_text(CONTRADICTORY_TIMES)
@@ -673,7 +635,7 @@ CONTROL_SEQUENCES = "\x1b[31mZürich\x9b2J\u202e"
 
 
 def test_control_sequences_in_the_input_never_reach_the_terminal(
-    tmp_path: Path, run_check: EntryPoint, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """This applies to verdicts, warnings and errors."""
     path = tmp_path / f"{CONTROL_SEQUENCES}.jsonl"
@@ -699,12 +661,12 @@ def test_control_sequences_in_the_input_never_reach_the_terminal(
 
 
 @pytest.mark.sampled(every=2)
-@pytest.mark.parametrize("program", [["checker", "--json"], ["splitbrain.harness", "check"]])
+@pytest.mark.parametrize("program", [["check", "--json"], ["check"]])
 def test_ascii_terminal_gets_escaped_characters(program: list[str], tmp_path: Path) -> None:
     path = tmp_path / "h"
     path.write_text(STALE.replace('"k"', '"Zürich\U0001f600"'))
     process = subprocess.run(
-        [sys.executable, "-m", *program, str(path), "--model", "register"],
+        [sys.executable, "-m", "splitbrain", *program, str(path), "--model", "register"],
         env={**os.environ, "PYTHONIOENCODING": "ascii"},
         capture_output=True,
         text=True,

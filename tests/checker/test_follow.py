@@ -14,11 +14,10 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import HistoryError, Model, make_model
-from splitbrain.checker.__main__ import main
 from splitbrain.checker.check import Interrupted
 from splitbrain.checker.file_check import check_file
 from splitbrain.checker.follow import FollowOptions, FollowProgress, check_growing_history_file
-from splitbrain.harness.__main__ import run_command_line
+from tests.support.checker.command_line import run_check
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -147,9 +146,9 @@ def test_torn_last_line_is_an_error_but_only_a_warning_after_ctrl_c(
     writer = start_writer()
     for follow_flags in ([], ["--follow"]):
         writer.path.write_text(WRITE + STALE_READ[:20])
-        assert main([str(writer.path), "--model", "register", *follow_flags]) == 2
+        assert run_check([str(writer.path), "--model", "register", *follow_flags]) == 2
         assert message in capsys.readouterr().err
-        assert main([str(writer.path), "--model", "register", "--allow-torn-tail", *follow_flags]) == 0
+        assert run_check([str(writer.path), "--model", "register", "--allow-torn-tail", *follow_flags]) == 0
         assert message in capsys.readouterr().err
     writer = start_writer(WRITE + STALE_READ[:20], CTRL_C)
     with pytest.raises(Interrupted) as caught:
@@ -217,7 +216,7 @@ def test_malformed_history_is_rejected(
     text: str, message: str, start_writer: StartWriter, capsys: pytest.CaptureFixture[str]
 ) -> None:
     writer = start_writer(text)
-    assert main([str(writer.path), "--follow"]) == 2
+    assert run_check([str(writer.path), "--follow"]) == 2
     out, err = capsys.readouterr()
     assert out == ""
     assert message in err
@@ -228,44 +227,15 @@ def test_malformed_history_is_rejected(
         check_growing_history_file(FollowOptions(writer.path, None))
 
 
-@pytest.mark.parametrize(
-    "run_command",
-    [main, lambda arguments: run_command_line(["check", *arguments])],
-    ids=["python -m checker", "splitbrain"],
-)
 def test_workload_option_selects_one_of_several_workloads(
-    run_command: Callable[[list[str]], int], start_writer: StartWriter, capsys: pytest.CaptureFixture[str]
+    start_writer: StartWriter, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = WRITE.replace('"key"', '"workload": "register", "key"') + event_line(
         7, "invoke", "append", 1, workload="append"
     )
     writer = start_writer(text + STALE_READ.replace('"key"', '"workload": "register", "key"'))
-    assert run_command([str(writer.path), "--follow", "--workload", "register", "--model", "register", "--json"]) == 1
+    assert run_check([str(writer.path), "--follow", "--workload", "register", "--model", "register", "--json"]) == 1
     assert json.loads(capsys.readouterr().out)["first_impossible"].items() >= STALE_READ_FIELDS.items()
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="processes are looked up in /proc")
-def test_follower_exits_when_its_parent_is_killed(tmp_path: Path) -> None:
-    path = tmp_path / "history.jsonl"
-    path.write_text(WRITE)
-    code = (
-        "import os, subprocess, sys, time\n"
-        "child = subprocess.Popen([sys.executable, '-m', 'splitbrain.checker', sys.argv[1], '--follow', "
-        "'--parent', str(os.getpid()), '--idle', '600'])\n"
-        "print(child.pid, flush=True)\ntime.sleep(600)"
-    )
-    with subprocess.Popen(
-        [sys.executable, "-c", code, str(path)], cwd=ROOT, stdout=subprocess.PIPE, text=True
-    ) as parent:
-        assert parent.stdout is not None
-        child = int(parent.stdout.readline())
-        parent.kill()
-        # The child shares this pipe, so read() returns only when the child has exited.
-        assert parent.stdout.read().startswith("valid")
-    deadline = time.monotonic() + 20
-    while Path("/proc", str(child)).exists() and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert not Path("/proc", str(child)).exists()
 
 
 @pytest.mark.slow
@@ -325,7 +295,7 @@ def test_following_goes_on_after_a_false_alarm(start_writer: StartWriter) -> Non
     """Only the whole file shows that `status` holds HTTP statuses, and so that the first write failed."""
     refused = event_line(0, "invoke", "write", 1) + event_line(0, "ok", "write", status=403)
     writer = start_writer(refused + STALE_READ, WRITE + STALE_READ)
-    assert main([str(writer.path), "--follow"]) == 1
+    assert run_check([str(writer.path), "--follow"]) == 1
 
 
 def test_following_stops_early_if_values_hold_the_keys(start_writer: StartWriter) -> None:

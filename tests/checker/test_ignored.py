@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
-from splitbrain.checker.__main__ import main
 from splitbrain.checker.file_check import check_file
 from splitbrain.checker.follow import FollowOptions, check_growing_history_file
 from splitbrain.checker.formats.convert import convert
@@ -18,7 +17,7 @@ from splitbrain.checker.history import OPS_PER_BLOCK
 from splitbrain.checker.ignored_input import Ignored, IgnoredKind
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.unused_fields import find_unused_fields
-from splitbrain.harness.__main__ import run_command_line
+from tests.support.checker.command_line import run_check
 from tests.support.source_tree import ROOT
 
 EVENTS: list[dict[str, Any]] = [
@@ -58,18 +57,12 @@ def test_unused_fields_and_events_are_listed_for_a_whole_and_for_a_followed_file
         assert (verdict.verdict, set(verdict.ignored_lines())) == ("valid", EXPECTED_IGNORED)
 
 
-def test_both_commands_print_the_list_and_include_it_in_json(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_command_prints_the_list_and_includes_it_in_json(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     write_events(tmp_path / "history.jsonl", EVENTS)
     (tmp_path / "watch.json").touch()
-    assert main([str(tmp_path)]) == 0
-    assert {f"ignored: {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
-        capsys.readouterr().out.splitlines()
-    )
-    assert main([str(tmp_path), "--json"]) == 0
+    assert run_check([str(tmp_path), "--json"]) == 0
     assert {"kind": "field", "name": "ttl", "count": 2, "line": 1} in json.loads(capsys.readouterr().out)["ignored"]
-    assert run_command_line(["check", str(tmp_path)]) == 0
+    assert run_check([str(tmp_path)]) == 0
     assert {f"ignored  {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
         capsys.readouterr().out.splitlines()
     )
@@ -201,7 +194,7 @@ def test_following_checks_the_results_of_updates_too(
         events.append({"process": 0, "type": "invoke", "f": f, "value": argument})
         events.append({"process": 0, "type": "ok", "f": f, "value": result})
     path = write_events(tmp_path / "history.jsonl", events)
-    assert main([str(path)]) == main([str(path), "--follow", "--idle", "0"]) == status
+    assert run_check([str(path)]) == run_check([str(path), "--follow", "--idle", "1e-9"]) == status
     assert check_growing_history_file(FollowOptions(path, None, idle_seconds=0.0)).verdict == verdict
 
 

@@ -12,9 +12,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from splitbrain.checker import Checker, History, HistoryError, ModelError, Verdict, check, make_model
-from splitbrain.checker.__main__ import main
 from splitbrain.checker.file_check import check_file, parse_initial_value
-from splitbrain.harness.__main__ import run_command_line
+from tests.support.checker.command_line import run_check
 from tests.support.checker.concurrent_clients import Event
 from tests.support.sampling import REPETITION, tiered_params
 
@@ -135,9 +134,8 @@ def check_in_every_way(case: Case, rng: Random, path: Path) -> dict[str, int]:
         return checker.finish()
 
     statuses = {
-        "batch": run_command_line(["check", *arguments]),
-        "follow": run_command_line(["check", *follow]),
-        "module": main(rng.choice([arguments, follow])),
+        "batch": run_check(arguments),
+        "follow": run_check(follow),
         "file": get_status(
             lambda: check_file(path, name, init, options=model_options, order=order, fields=case.fields)
         ),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.checker.__main__ import main
+from tests.support.checker.command_line import run_check
 
 HISTORY = """{"process":0,"type":"invoke","f":"turn","value":3}
 {"process":0,"type":"ok","f":"turn","value":3}
@@ -39,10 +39,10 @@ def _working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_model_from_a_file_checks_the_history(
     name: str, follow_flags: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["h", "--model", name, *follow_flags]) == 0
+    assert run_check(["h", "--model", name, *follow_flags]) == 0
     Path("h").write_text(HISTORY.replace("RESULT", "4"))
-    assert main(["h", "--model", name, "--json", *follow_flags]) == 1
-    assert '"model":"Dial"' in capsys.readouterr().out
+    assert run_check(["h", "--model", name, "--json", *follow_flags]) == 1
+    assert '"model": "Dial"' in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -71,12 +71,12 @@ def test_faulty_model_file_gives_a_clear_error(
     text: str, name: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("dial.py").write_text(text)
-    assert main(["h", "--model", name]) == 2
+    assert run_check(["h", "--model", name]) == 2
     output = capsys.readouterr()
     assert message in output.err
     assert output.out == ""
 
 
 def test_init_option_is_rejected_for_a_user_defined_model(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["h", "--model", "dial.py", "--init", "3"]) == 2
+    assert run_check(["h", "--model", "dial.py", "--init", "3"]) == 2
     assert "--init works only with built-in models: set the value in the class of dial.py" in capsys.readouterr().err

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checker.__main__ import main
 from splitbrain.harness.__main__ import run_command_line
+from tests.support.checker.command_line import run_check
 from tests.support.checker.concurrent_clients import Event, sequential_events
 
 
@@ -150,12 +150,13 @@ def test_answers_name_only_the_file_in_question(tmp_path: Path, capsys: pytest.C
     assert run_with_all_answers(["check", str(tmp_path / "a"), str(tmp_path / "b"), "--json"], capsys) == [0, 1]
 
 
-def test_a_shell_runs_the_answer_of_the_standalone_checker(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_shell_splits_the_answer_into_the_same_words(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "my history"
     path.write_text(DIVERGED)
-    assert main([str(path)]) == 2
+    assert run_check([str(path)]) == 2
     command = list_printed_commands(capsys.readouterr().err)[0]
-    assert subprocess.check_output(["sh", "-c", command], text=True).startswith("valid")
+    words = subprocess.check_output(["sh", "-c", f"printf '%s\\n' {command}"], text=True).splitlines()
+    assert run_command_line(words[1:]) == 0
 
 
 @pytest.mark.parametrize(
@@ -171,5 +172,5 @@ def test_a_shell_runs_the_answer_of_the_standalone_checker(tmp_path: Path, capsy
 )
 def test_the_real_fault_is_blamed(text: str, blamed: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "history").write_text(text)
-    assert main([str(tmp_path / "history")]) in {1, 2}
+    assert run_check([str(tmp_path / "history")]) in {1, 2}
     assert blamed in "".join(capsys.readouterr())

@@ -10,10 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.checker import History, HistoryError, Model, ModelError, check, make_model
-from splitbrain.checker.__main__ import main
 from splitbrain.checker.history import OK, Op
 from tests.support.checker import brute_force as referee
 from tests.support.checker import transaction_histories as stores
+from tests.support.checker.command_line import run_check
 from tests.support.checker.transaction_histories import (
     concurrent_register_history,
     parse_register_mops,
@@ -292,7 +292,7 @@ def test_command_line_checks_transaction_files(suffix: str, tmp_path: Path, caps
     }
     path = tmp_path / f"circle.{suffix}"
     path.write_text(contents[suffix])
-    assert main([str(path), "--model", "list-append"]) == 1
-    assert main([str(path), "--model", "list-append", "--consistency", "read-uncommitted"]) == 0
-    assert main([str(path), "--model", "list-append", "--consistency", "read-uncomitted"]) == 2
+    assert run_check([str(path), "--model", "list-append"]) == 1
+    assert run_check([str(path), "--model", "list-append", "--consistency", "read-uncommitted"]) == 0
+    assert run_check([str(path), "--model", "list-append", "--consistency", "read-uncomitted"]) == 2
     assert "did you mean read-uncommitted" in capsys.readouterr().err
