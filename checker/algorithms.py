@@ -33,6 +33,7 @@ from .budget import BudgetMeter, OutOfBudgetError
 from .fast import append_only, counters, locks, queues, stacks, unique_ids
 from .history import Op
 from .models.base import Model
+from .models.read_attributes import restart_on_new_attribute
 from .models.sets import ElementSet
 from .search.breadth_first_search import Sweep
 from .search.dispatch import ObjectSearch
@@ -225,6 +226,7 @@ def _describe_budget_exhaustion(
     return reason
 
 
+@restart_on_new_attribute
 def can_quickly_prove_nonlinearizable(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
     """Returns True if a fast algorithm proves that the operations are not linearizable. False proves nothing."""
     try:
@@ -236,6 +238,7 @@ def can_quickly_prove_nonlinearizable(model: Model, operations: Sequence[Op], me
     )
 
 
+@restart_on_new_attribute
 def check_object_linearizability(
     model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True
 ) -> Outcome:

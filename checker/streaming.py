@@ -32,6 +32,7 @@ from .models.base import Model, ModelError, format_frozen_value, needs_whole_his
 from .models.embedded_keys import may_have_key_in_value
 from .models.lists import AppendList
 from .models.operation_name_aliases import resolve_function_alias
+from .models.read_attributes import NewAttributeError
 from .models.results.inference import has_ambiguous_update_result
 from .models.user_model_validation import (
     describe_exception,
@@ -158,7 +159,7 @@ class _StreamedObject:
                 self.impossible_op = self._sweep.advance()
                 if self.impossible_op:
                     self.possible_states = [self._model.describe(state) for state in self._sweep.possible_states]
-        except (CannotCheckOnlineError, OutOfBudgetError) as error:
+        except (CannotCheckOnlineError, NewAttributeError, OutOfBudgetError) as error:
             self.stop_online_check(str(error))
         except (ModelError, MemoryError):
             raise

@@ -18,6 +18,7 @@ from .. import algorithms
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import OK, Op
 from ..models.base import NOTHING, Effect, Model, State
+from ..models.read_attributes import get_read_attributes
 from ..search import breadth_first_search
 from ..search.problem import Problem
 from ..verdict import GaveUp, Valid
@@ -184,7 +185,7 @@ class _ProbeModel(Model):
         return self.model.effect(op)
 
     def identity(self, op: Op) -> Hashable:
-        return self.model.identity(op)
+        return self.model.identity(op), get_read_attributes(self.model).get_contents(op)
 
     def observes(self, op: Op) -> bool:
         return self.model.observes(op)

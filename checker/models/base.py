@@ -84,8 +84,8 @@ class Model:
     """A sequential specification: defines which responses a single correct machine can give.
 
     The method `step` applies one operation to a state. The checker assumes that two operations behave alike if they
-    have the same `f`, `value`, `type` and `result`. If `step` also depends on other data, such as the process ID,
-    override `identity` to return that data.
+    have the same `f`, `value`, `type` and `result`. It notices if the `step` of a user's model reads more, such as the
+    process. A built-in model returns such data from `identity`.
 
     An operation of type `info` has no result and may not have happened. `step` should treat it as if it did happen.
     """

@@ -17,6 +17,7 @@ from ..budget import BudgetMeter
 from ..history import FAIL, Op, freeze
 from ..value_interning import Truth, short_repr
 from .base import NOTHING, Effect, Model, ModelError, State, needs_whole_history
+from .read_attributes import NewAttributeError, get_read_attributes
 
 _PACKAGE_DIRECTORY = __file__.removesuffix("models/user_model_validation.py")
 _REPEATED_STEPS = 16
@@ -99,9 +100,9 @@ def describe_exception(error: Exception) -> str:
 
 
 def make_cache_key_for_operation(model: Model, op: Op) -> Hashable:
-    """Returns the parts of an operation that `step` may depend on, as one hashable value.
+    """Returns the parts of an operation that `step` is expected to depend on, as one hashable value.
 
-    The model cannot tell two operations apart if this value is equal, so a search can treat them as interchangeable.
+    A search treats two operations as interchangeable if they agree in this value and in the model's `ReadAttributes`.
     """
     error = None
     if op.type == FAIL:
@@ -176,7 +177,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
                 after = step(state, op)
                 if after is not None:
                     state = after
-    except (ModelError, MemoryError):
+    except (ModelError, MemoryError, NewAttributeError):
         raise
     except Exception:  # noqa: BLE001 - an exception from the user's code, or the time for probing is up
         return
@@ -198,19 +199,22 @@ class _StepGuard:
         self._name = _describe_model(model)
         self._step_count = 0
         self._blind_results: dict[Hashable, State] = {}
+        self._attributes = get_read_attributes(model)
+        self._compared_attribute_count = len(self._attributes.names)
 
     def step(self, state: State, recorded_op: Op) -> State | None:
         """Calls the model's `step` and returns the new state.
 
         Raises `ModelError` if the call breaks a rule, for example by modifying the old state or returning an unhashable
-        one.
+        one. Raises `NewAttributeError` if the search has to start again.
         """
         model = self._model
         op = strip_undeclared_fields(model, recorded_op)
         hash_before = hash(state)
         try:
-            after = model.step(state, op)
+            after = model.step(state, self._attributes.watch(op))
         except Exception as error:
+            self._require_same_attributes()
             error.add_note(f"at {_describe_op(op)} in the state {short_repr(state)}")
             hidden = {
                 *(recorded_op.fields or ()),
@@ -220,6 +224,7 @@ class _StepGuard:
                 names = ", ".join(map(repr, sorted(hidden | get_extra_op_fields_used_by_model(model))))
                 error.add_note(f"where step sees only declared fields: if it uses others, set fields = {{{names}}}")
             raise
+        self._require_same_attributes()
         _require_hashable(after, f"for {_describe_op(op)}, step of {self._name} returned")
         if hash(state) != hash_before:
             raise ModelError(
@@ -246,6 +251,10 @@ class _StepGuard:
         self._check_declarations(state, op, after)
         return after
 
+    def _require_same_attributes(self) -> None:
+        if new_names := self._attributes.names[self._compared_attribute_count :]:
+            raise NewAttributeError(f"step of {self._name} reads op.{new_names[0]}")
+
     def _check_declarations(self, state: State, op: Op, after: State | None) -> None:
         """Raises `ModelError` if one of the model's optional speed hints disagrees with what `step` just returned.
 
@@ -261,7 +270,7 @@ class _StepGuard:
         if model_class.readonly is not Model.readonly and model.readonly(op) and after is not None and after != state:
             wrong_hook = "readonly"
         if model_class.blind is not Model.blind and model.blind(op):
-            signature = make_cache_key_for_operation(model, op)
+            signature = make_cache_key_for_operation(model, op), self._attributes.get_contents(op)
             if signature not in self._blind_results:
                 self._blind_results[signature] = model.step(model.init, op)
             if after is None or after != self._blind_results[signature]:

@@ -16,6 +16,7 @@ from ..algorithms import AlgorithmResult
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import Op
 from ..models.base import Model, ModelError
+from ..models.read_attributes import restart_on_new_attribute
 from ..models.user_model_validation import describe_exception, smoke_test_user_model
 from ..search.problem import NEVER
 from ..subhistories import SelectedOperations
@@ -132,6 +133,7 @@ def check_key(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, har
     )
 
 
+@restart_on_new_attribute
 def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMeter, *, hard: bool) -> AlgorithmResult:
     meter.check_deadline()  # Earlier keys may already have used up all the time.
     if hard:

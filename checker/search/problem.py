@@ -30,6 +30,7 @@ from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models import user_model_validation
 from ..models.base import Effect, Model, State
+from ..models.read_attributes import get_read_attributes
 from ..models.revisions.versioned import Versioned
 
 # Seven rules, called reductions, make the searches faster without changing the verdict. Each rule is justified in the
@@ -80,6 +81,7 @@ class Transitions:
     def __init__(self, model: Model, meter: BudgetMeter | None = None) -> None:
         self._meter = meter
         self._model_step = user_model_validation.wrap_model_step_with_error_checks(model)
+        self._read_attributes = get_read_attributes(model)
         self._signature: Callable[[Op], Hashable]
         if isinstance(model, Versioned):
             self._signature = model.signature
@@ -101,6 +103,8 @@ class Transitions:
         class_key: Hashable = effect
         if effect is None:
             class_key = self._signature(op)
+        if self._read_attributes.names:
+            class_key = class_key, self._read_attributes.get_contents(op)
         op_class = self._class_numbers.setdefault(class_key, len(self._representatives))
         if op_class == len(self._representatives):
             self._representatives.append(op)

@@ -16,6 +16,7 @@ from ..budget import BudgetMeter
 from ..history import Op
 from ..history_columns import FAIL_CODE, Columns
 from ..models.base import NOTHING, Model, State, can_use_fast_path_method
+from ..models.read_attributes import get_read_attributes
 from ..models.user_model_validation import get_extra_op_fields_used_by_model
 from ..subhistories import SelectedOperations
 from .problem import (
@@ -194,8 +195,8 @@ def encode_non_register_history(
     """Encodes a history as arrays, for a model that is more complex than a register.
 
     For speed, this assumes that operations with the same function, argument and outcome behave the same, and shows only
-    one of them to the model. Returns None if the model might tell them apart: if it reads custom fields, or overrides
-    `effect` or `identity`.
+    one of them to the model. Returns None if the model might tell them apart: if it reads custom fields or an
+    attribute such as the process, or overrides `effect` or `identity`.
 
     Operations that cannot affect the verdict are left out. The result's `rows` gives the index in `operations` of each
     remaining one.
@@ -207,13 +208,17 @@ def encode_non_register_history(
         # This encoding cannot be used if the model reads custom fields of the events. The code below ignores those
         # fields, so it would treat different operations as identical.
         return None
+    transitions = Transitions(model, meter)
+    attributes = set(get_read_attributes(model).names)
+    if not attributes <= {"key", "error"}:
+        return None
     errors = np.where(columns.type == FAIL_CODE, columns.error, 0)
     key_columns = [columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors]
+    key_columns += [getattr(columns, name) for name in attributes]
     first_rows, groups = _group_equal_rows(key_columns)
     representatives = operations.operations_at(first_rows)
     is_relevant = np.array([can_affect_verdict(model, op) for op in representatives], np.bool_)
     rows = np.flatnonzero(is_relevant[groups])
-    transitions = Transitions(model, meter)
     class_of_group = np.zeros(len(representatives), np.int64)
     for group in np.unique(groups[rows]).tolist():
         class_of_group[group] = transitions.class_of(representatives[group], None)
