@@ -15,16 +15,17 @@ import msgspec
 from .budget import BudgetMeter
 from .check import check
 from .dropped_fields import reject_repeated_conditions
-from .formats.field_roles import ENTRY_PREFIX, FieldRoles
+from .formats.field_roles import ENTRY_PREFIX, EXACT_KEYS, FieldRoles, has_exact_keys
 from .formats.http_status import is_http_status_field_name
 from .formats.tabular.cell_parsing import is_failure_word, strip_and_lowercase_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .ignored_input import IgnoredKind
 from .joined_values import iter_readings
-from .models.base import Model, ModelError
+from .models.base import Model, ModelError, format_frozen_value
 from .models.catalog import list_other_models_fitting_history, make_model
 from .models.counters import is_marked_final
 from .models.embedded_keys import split_keys_from_values
+from .models.history_warnings import find_lookalike_keys
 from .models.key_value import KeyValue
 from .models.registers import Register
 from .models.results.inference import ECHOED_AMOUNTS
@@ -239,6 +240,32 @@ def _reject_possible_status_field(
         ).with_answers(*make_failure_answers(name, holds_errors=strip_and_lowercase_cell(name) in _ERROR_FIELDS))
 
 
+def reject_if_key_types_change_verdict(
+    history: History, model: Model, meter: BudgetMeter, verdict: Verdict, fields: Mapping[str, str]
+) -> None:
+    """Raises `HistoryError` if the verdict depends on whether keys such as 7 and "7" are the same key."""
+    if verdict.verdict == UNKNOWN or has_exact_keys(fields):
+        return
+    keyed = split_keys_from_values(history) if is_builtin_model(model) else history
+    lookalikes = find_lookalike_keys(keyed)
+    if not lookalikes:
+        return
+    merged = History(msgspec.structs.replace(op, key=lookalikes.get(op.key, op.key)) for op in keyed)
+    other = _try_check(merged, model, meter)
+    if other is None or not casts_doubt(other.verdict, verdict.verdict):
+        return
+    key, first = map(format_frozen_value, next(iter(lookalikes.items())))
+    raise HistoryError(
+        f"the history is {verdict.verdict} if {first} and {key} are different keys, and {other.verdict} if they are "
+        "the same. If they are the same, record all keys with one type"
+    ).with_answers(Answer("if they are different keys", format_field_options(EXACT_KEYS)))
+
+
+def casts_doubt(other: str, verdict: str) -> bool:
+    """Returns whether the verdict under an `other` guess keeps `verdict` from standing. Only a proof supports valid."""
+    return other != verdict and VALID in {other, verdict}
+
+
 def compare_with_unwrapped_values(
     history: History, model: Model, meter: BudgetMeter, verdict: Verdict, fields: Mapping[str, str]
 ) -> Verdict:
@@ -247,7 +274,8 @@ def compare_with_unwrapped_values(
     If it is invalid without the metadata too, returns that verdict, which explains the real violation.
     """
     inner = model.model if isinstance(model, UnknownInitModel | ReadAfterWrite) else model
-    if verdict.verdict != INVALID or type(inner) not in {Register, KeyValue, Versioned} or "data" in fields.values():
+    is_answered = any(name.startswith(ENTRY_PREFIX) and role == "data" for name, role in fields.items())
+    if verdict.verdict != INVALID or type(inner) not in {Register, KeyValue, Versioned} or is_answered:
         return verdict
     history = split_keys_from_values(history)
     roles = suggest_entry_roles(history)

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from . import algorithms
+from . import algorithms, unknown_starts
 from .budget import Budget, BudgetMeter, OutOfBudgetError, require_budget_instance_or_none
 from .history import History, Op, require_history_instance
 from .leases import anomalies as lease_anomalies
@@ -95,8 +95,9 @@ def check(
         progress: A function that is called periodically with a `Progress`.
         witness: If true, a valid verdict includes a linearization, which is found by a second search and verified
             against the model. This is not available for transactions.
-        require_success: If true, a history in which nothing succeeded is unknown instead of valid. Pass False for a
-            part of a larger history.
+        require_success: If true, a history in which nothing succeeded is unknown instead of valid, and so is one with
+            only completions whose verdict depends on when its operations began. Pass False for a part of a larger
+            history.
 
     Raises:
         HistoryError: The model cannot interpret the history.
@@ -118,7 +119,7 @@ def check(
     if verdict.verdict == INVALID and (attempt.key_checks is not None or data_model is not model):
         reject_reads_with_key_in_value_field(normalized, data_model)
 
-    verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt)]
+    verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt, is_whole=require_success)]
     verdict.ignored = [*find_unused_fields(history, model), *verdict.ignored, *attempt.interpretation.ignored]
     if not is_builtin_model(model):
         verdict.ignored += describe_results_that_model_ignores(normalized, model, meter)
@@ -134,8 +135,21 @@ def check(
             attempt.add_witness(meter)
     except KeyboardInterrupt:
         raise Interrupted(verdict) from None
-    if require_success:
-        return downgrade_if_untested(verdict, attempt.interpretation.history, attempt.model)
+    if not require_success:
+        return verdict
+    verdict = downgrade_if_untested(verdict, attempt.interpretation.history, attempt.model)
+    if verdict.verdict == VALID and history.has_only_completions:
+        return _downgrade_if_starts_matter(verdict, history, model, meter)
+    return verdict
+
+
+def _downgrade_if_starts_matter(verdict: Verdict, history: History, model: Model, meter: BudgetMeter) -> Verdict:
+    for sequential in unknown_starts.iter_sequential_histories(history):
+        keyed, _ = _normalize_keys_and_functions(sequential, model)
+        strict_verdict = _recheck(model, keyed, meter)
+        if strict_verdict != VALID:
+            reason = unknown_starts.STARTS_MATTER if strict_verdict == INVALID else unknown_starts.STARTS_MAY_MATTER
+            return verdict.downgrade_to_unknown(reason)
     return verdict
 
 
@@ -402,7 +416,9 @@ def _join_choice_clauses(choices: Sequence[MeaningChoice]) -> str:
     return " and ".join(choice.clause for choice in choices)
 
 
-def _collect_warnings(keyed: History, normalized: History, attempt: _InterpretationVerdict) -> list[str]:
+def _collect_warnings(
+    keyed: History, normalized: History, attempt: _InterpretationVerdict, *, is_whole: bool
+) -> list[str]:
     """Returns the warnings to show with a verdict, such as "assuming that add returns the new value"."""
     warnings = []
     if normalized is not keyed:
@@ -415,7 +431,7 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
         # compute the warnings from a copy of the history in which each such cas is marked "fail".
         history = interpretation.relaxed.history
     is_invalid = attempt.verdict.verdict == INVALID
-    warnings += collect_history_warnings(history, attempt.model, is_invalid=is_invalid)
+    warnings += collect_history_warnings(history, attempt.model, is_invalid=is_invalid, is_whole=is_whole)
 
     suffix = ""
     if is_invalid:

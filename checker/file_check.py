@@ -15,10 +15,12 @@ import msgspec
 
 from . import timestamp_order
 from .ambiguity import (
+    casts_doubt,
     compare_with_other_models,
     compare_with_unwrapped_values,
     reject_if_counter_results_are_ambiguous,
     reject_if_ignored_field_changes_verdict,
+    reject_if_key_types_change_verdict,
 )
 from .budget import Budget, BudgetMeter, OutOfBudgetError
 from .check import Interrupted, check, find_linearization_witness
@@ -26,7 +28,7 @@ from .dropped_fields import reject_unused_roles
 from .expiry_hints import compare_with_expiry
 from .formats import history_loader
 from .history import History, HistoryError, Op
-from .late_values import use_late_values
+from .late_values import reject_updates_without_values, use_late_values
 from .models.base import Model, ModelError, Start
 from .models.catalog import find_declared_model, infer_model_name, make_model
 from .models.operation_name_aliases import normalize_function_name
@@ -108,6 +110,9 @@ def check_file(
         meter = BudgetMeter(budget)
         verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
         reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
+        if _may_have_late_values(chosen_model, options):
+            reject_updates_without_values(history, verdict, has_init=init is not None)
+        reject_if_key_types_change_verdict(history, chosen_model, meter, verdict, fields or {})
         reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
         verdict = _reconsider_fields(history, chosen_model, meter, verdict, fields or {})
         if model is None:
@@ -248,13 +253,14 @@ def _check_timestamps(
 def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Checks the history again with its events sorted by timestamp, and raises `HistoryError` if the verdict flips.
 
-    The error asks the user whether to trust the timestamps or the order in the file. The check is skipped if the events
-    have index numbers, because those numbers define the order.
+    The error asks the user whether to trust the timestamps or the order in the file. Index numbers do not settle that,
+    because a tool that merges logs may have added them.
     """
     if not timestamp_order.can_order_by_time(history.columns):
         return
-    verdict_by_time = check(timestamp_order.reorder_by_time(history), model, meter.make_sub_meter().budget).verdict
-    if verdict_by_time not in {UNKNOWN, verdict.verdict}:
+    by_time = timestamp_order.reorder_by_time(history)
+    verdict_by_time = check(by_time, model, meter.make_sub_meter().budget, require_success=False).verdict
+    if casts_doubt(verdict_by_time, verdict.verdict):
         (warning,) = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
         raise HistoryError(
             f"{warning.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the "

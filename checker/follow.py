@@ -4,6 +4,7 @@ A violation is reported as soon as it is proved. Otherwise the check ends when t
 Ctrl-C, or when the parent process exits.
 
 The incremental `Checker` only decides when to stop. The verdict comes from `check_file`, as it does without `--follow`.
+But it is not valid while an operation is open: the writer may only have paused, and its response may be wrong.
 The checker's own verdict counts only if the file is gone or exceeds the budget, or if a run started this process.
 """
 
@@ -37,7 +38,7 @@ from .questions import InputError
 from .streaming import Checker
 from .untested_history import NOTHING_TESTED
 from .value_interning import MAX_NESTING, TOO_DEEP, enforce_nesting_limit
-from .verdict import INVALID, UNKNOWN, Verdict
+from .verdict import INVALID, UNKNOWN, VALID, Verdict
 
 _POLL_SECONDS = 0.05
 # During a Splitbrain run the file is polled less often, to leave more CPU time to the nodes under test.
@@ -124,7 +125,13 @@ def check_growing_history_file(
         if growing_file.was_replaced:
             return _conclude_after_file_replaced(feeder, growing_file.line_count)
         feeder.feed_partial_line(growing_file)
-    return _conclude(options, budget, feeder)
+    verdict = _conclude(options, budget, feeder)
+    if verdict.verdict == VALID and feeder.open_lines and options.parent_pid is None:
+        return verdict.downgrade_to_unknown(
+            f"the operation of line {min(feeder.open_lines.values())} was still open when the file had not grown for "
+            f"{options.idle_seconds:g} s: raise --idle, or omit --follow if the file is complete"
+        )
+    return verdict
 
 
 def _confirm_alarm(options: FollowOptions, budget: Budget | None, feeder: _LineFeeder) -> Verdict | None:
@@ -209,6 +216,7 @@ class _LineFeeder:
         # The events before the first read, which shows whether the values are Jepsen's [key, value] pairs.
         self._events_before_read: list[tuple[int, dict[str, Any]]] | None = []
         self.has_events = False
+        self.open_lines: dict[str, int] = {}  # The line of each process's invocation that has no completion yet.
         self.error: InputError | None = None  # Why no more events are fed.
         if options.order == TIME:
             self.error = HistoryError("a later line may have an earlier time")
@@ -233,6 +241,7 @@ class _LineFeeder:
             return False
         event = self._result_fields.apply(_parse_event(line, text, self._options.model, self._fields))
         self.has_events = True
+        self._track_open_operation(line, event)
         if self.error is not None:
             return False
         try:
@@ -240,6 +249,13 @@ class _LineFeeder:
         except InputError as error:
             self.error = error
             return True
+
+    def _track_open_operation(self, line: int, event: dict[str, Any]) -> None:
+        process = str(get_event_process(event))
+        if event.get("type") != INVOKE:
+            self.open_lines.pop(process, None)
+        elif process != NEMESIS and self._options.workload in {None, str(event.get("workload"))}:
+            self.open_lines[process] = line
 
     def _release_events(self, line: int, event: dict[str, Any]) -> list[tuple[int, dict[str, Any]]]:
         """Holds events back for as long as all their values may be [key, value] pairs, and returns those to feed."""

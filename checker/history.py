@@ -367,6 +367,8 @@ class History:
         self.has_separate_results = False
         """True if results had a separate column or field. A result that equals the argument is then a real result,
         whereas Jepsen's completions just repeat the argument."""
+        self.has_only_completions = False
+        """True if the input does not say when operations began. They are then all concurrent."""
         self.declared_model: str | None = None
         """The model that the file's header or the roles of its fields call for."""
         self.final_indexes: set[int] = set()
@@ -487,6 +489,7 @@ class History:
         self.warnings = list(original.warnings)
         self.ignored = list(original.ignored)
         self.has_separate_results = original.has_separate_results
+        self.has_only_completions = original.has_only_completions
         self.declared_model = original.declared_model
         self.final_indexes = original.final_indexes
         return self

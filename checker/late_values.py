@@ -28,6 +28,7 @@ from .models.history_warnings import iter_nested_scalars
 from .models.results.meanings import parse_success_flag
 from .questions import Answer
 from .value_interning import NONE_CODE
+from .verdict import UNKNOWN, VALID, Verdict
 
 _UPDATES = frozenset({"write", "put", "set", "append", "add", "cas"})
 _READS = frozenset({"read", "get"})
@@ -59,6 +60,29 @@ def use_late_values(history: History) -> History:
     result = History(filled.get(op.invoked, op) for op in history).with_notes_of(history)
     result.warnings.append(f"the values of {' and '.join(sorted(functions))} were taken from the completions")
     return result
+
+
+def reject_updates_without_values(history: History, verdict: Verdict, *, has_init: bool) -> None:
+    """Raises `HistoryError` if no update has a value, as when a column was left out. They would all write nil.
+
+    With an initial value, a read of nil does show such an update, and so a valid verdict stands.
+    """
+    functions = set(history.functions()) & _UPDATES
+    if verdict.verdict == UNKNOWN or (verdict.verdict == VALID and has_init) or "cas" in functions:
+        return
+    first = None
+    for op in history if functions else ():
+        if op.f in functions:
+            if op.value is not None:
+                return
+            if first is None and op.type != FAIL:
+                first = op
+    if first is not None:
+        meanings = ",".join(f"{f}=ignored" for f in sorted(functions))
+        raise HistoryError(
+            f"no {first.f} has a value, so nothing shows what a read should return: record the value of each {first.f}",
+            first.line,
+        ).with_answers(Answer(f"if {first.f} really writes nil", ["--meaning", meanings]))
 
 
 def _list_late_updates(history: History) -> list[Op]:

@@ -1,10 +1,7 @@
 """Detects timestamps that contradict the order of the events, and can sort a history by its timestamps.
 
-Clocks differ between machines, so the events' index numbers take priority over their timestamps. A timestamp that goes
-backwards then only causes a warning.
-
-Without index numbers, the events may have been logged out of order, for example one client after another. In that case,
-only the timestamps show the real order.
+Either may be right. Clocks differ between machines, and then the order of the events counts. But the events may also
+have been logged out of order, for example one client after another, and then only the timestamps show the real order.
 """
 
 from __future__ import annotations
@@ -69,16 +66,9 @@ def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
 
 
 def can_order_by_time(columns: Columns) -> bool:
-    """Checks whether the events may be sorted by timestamp.
-
-    Every event must have a timestamp. The events must not have index numbers, because those already fix the order.
-    """
+    """Checks whether every event has a timestamp."""
     is_completed = columns.type != INFO_CODE
-    return bool(
-        np.all(columns.invoke_index == UNKNOWN)
-        and np.all(columns.invoke_time != UNKNOWN)
-        and np.all(columns.return_time[is_completed] != UNKNOWN)
-    )
+    return bool(np.all(columns.invoke_time != UNKNOWN) and np.all(columns.return_time[is_completed] != UNKNOWN))
 
 
 def reorder_by_time(history: History) -> History:

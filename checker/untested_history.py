@@ -12,7 +12,7 @@ from .models.results.inference import get_possible_return_value_meanings
 from .models.results.model import ResultCheckingModel
 from .models.user_model_validation import is_builtin_model
 from .regular.model import ReadAfterWrite
-from .verdict import UNKNOWN, VALID, Verdict
+from .verdict import VALID, Verdict
 
 NOTHING_TESTED = "so nothing was tested"
 _READS = frozenset({"read", "get", "dequeue", "pop"})
@@ -53,10 +53,6 @@ def downgrade_if_untested(verdict: Verdict, operations: Iterable[Op], model: Mod
         reason = f"no {min(reads)} succeeded, {NOTHING_TESTED}"
     else:
         return verdict
-    return msgspec.structs.replace(
-        verdict,
-        verdict=UNKNOWN,
-        reason=reason,
-        warnings=[warning for warning in verdict.warnings if warning != reason],
-        per_key=[{**row, "verdict": UNKNOWN, "reason": reason} for row in verdict.per_key],
-    )
+    verdict = verdict.downgrade_to_unknown(reason)
+    verdict.warnings = [warning for warning in verdict.warnings if warning != reason]
+    return verdict

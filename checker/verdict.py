@@ -128,6 +128,11 @@ class Verdict(msgspec.Struct, kw_only=True):
         result: dict[str, Any] = msgspec.to_builtins(self, enc_hook=str, str_keys=True)
         return result
 
+    def downgrade_to_unknown(self, reason: str) -> Verdict:
+        """Returns a copy of a valid verdict that is unknown, for all keys."""
+        per_key = [{**row, "verdict": UNKNOWN, "reason": reason} for row in self.per_key]
+        return msgspec.structs.replace(self, verdict=UNKNOWN, reason=reason, per_key=per_key)
+
     def took(self) -> str:
         """Describes how long the check took, for example "0.120 s, explained in 0.030 s"."""
         text = f"{self.seconds:.3f} s"

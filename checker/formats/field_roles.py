@@ -54,6 +54,8 @@ _COMMON_ROLES = ("ignored", "key", "http-status", *VERSION_ROLES, *_OUTCOME_ROLE
 _FIELD_ROLES = (*_STANDARD_NAMES, *_COMMON_ROLES)
 _ENTRY_ROLES = ("value", "data", *_COMMON_ROLES)
 _MAX_LISTED_NAMES = 30
+EXACT_KEYS = {"key": "data"}
+"""Says that keys such as 7 and "7" are different. It changes no field, and only answers a question."""
 
 
 def parse_field_options(options: Iterable[str]) -> dict[str, str]:
@@ -64,7 +66,11 @@ def parse_field_options(options: Iterable[str]) -> dict[str, str]:
         if not name:
             raise HistoryError(f"--field needs NAME=ROLE, such as bucket=key or ttl=ignored, not {option!r}")
         roles[name] = role
-    return FieldRoles(roles).roles
+    return FieldRoles(roles).roles | (EXACT_KEYS if has_exact_keys(roles) else {})
+
+
+def has_exact_keys(roles: Mapping[str, str]) -> bool:
+    return EXACT_KEYS.items() <= roles.items()
 
 
 def normalize_field_name(name: Any) -> str:
@@ -76,6 +82,8 @@ class FieldRoles:
 
     def __init__(self, roles: Mapping[str, str] | None = None) -> None:
         self.roles = {normalize_field_name(name): role for name, role in (roles or {}).items()}
+        if has_exact_keys(self.roles):
+            del self.roles["key"]
         self.ignored = IgnoredTally()
         self._seen_names: set[str] = set()
         self._requests: dict[str, dict[str, Any]] = {}  # Each process's latest invocation in a stream.

@@ -15,8 +15,8 @@ NumberedEvents: TypeAlias = Iterator[tuple[int, Any]]
 OTHER_LOG_LINE = object()
 """A reader yields this sentinel instead of an event for a log line that contains no event."""
 COMPLETIONS_ONLY_WARNING = (
-    "it has only completions, so the starts of the operations are unknown: the checker ignores real time, as if all "
-    "operations had run concurrently"
+    "it has only completions, so the starts of the operations are unknown: it is invalid only if it would be so "
+    "with all operations running concurrently"
 )
 
 _LONG_LINE_LENGTH = 1 << 16
@@ -120,6 +120,7 @@ def pair_invocations_with_completions(events: NumberedEvents) -> History:
     _reject_ambiguous_pairs(operations)
     history = History.placed(operations, [_concurrent_interval(op) for op in operations])
     history.warnings = [COMPLETIONS_ONLY_WARNING]
+    history.has_only_completions = True
     return history
 
 

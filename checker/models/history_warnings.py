@@ -24,12 +24,15 @@ _BATCH_SIZE = 64
 """Values are flattened in batches this small, so that they are freed before the garbage collector scans them."""
 
 
-def collect_history_warnings(history: History, model: Model, *, is_invalid: bool = False) -> list[str]:
+def collect_history_warnings(
+    history: History, model: Model, *, is_invalid: bool = False, is_whole: bool = False
+) -> list[str]:
     """Returns the warnings about a checked history: first the general ones, then those specific to the model.
 
     Warnings about poor test coverage are left out if the history is invalid, because the test did find a violation.
+    A single function without a success is named only if the history `is_whole`, and not a part of a larger one.
     """
-    coverage_warnings = [] if is_invalid else _coverage_warnings(history, model)
+    coverage_warnings = [] if is_invalid else _coverage_warnings(history, model, is_whole=is_whole)
     return [*coverage_warnings, *_key_type_warnings(history), *model.remarks(history)]
 
 
@@ -97,7 +100,7 @@ def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
     return leaves - {None}
 
 
-def _coverage_warnings(history: History, model: Model) -> list[str]:
+def _coverage_warnings(history: History, model: Model, *, is_whole: bool) -> list[str]:
     """Warns if none or only a few of the operations, the reads or the updates succeeded.
 
     A "valid" verdict on such a history says little about the store.
@@ -127,7 +130,10 @@ def _coverage_warnings(history: History, model: Model) -> list[str]:
         has_successful_write = any(op.type == OK and _may_write(op) for op in history)
         if not has_successful_write and any(map(_may_write, history)):
             return ["no transaction that writes succeeded, so the verdict says little about updates"]
-    return _warn_of_few_successes(history, model, totals, successes)
+    warnings = _warn_of_few_successes(history, model, totals, successes)
+    if is_whole:
+        warnings += [f"no {f} succeeded, of {totals[f]:,} tried" for f in functions if f not in succeeded]
+    return warnings
 
 
 def _count_by_function(history: History) -> tuple[Counter[str], Counter[str]]:
@@ -163,24 +169,28 @@ def _may_write(transaction: Op) -> bool:
 
 
 def _key_type_warnings(history: History) -> list[str]:
-    """Warns about keys such as 1 and "1", which look alike but are checked as separate objects."""
+    return [
+        f"keys {format_frozen_value(first)} and {format_frozen_value(key)} are different keys: types are never "
+        "converted"
+        for key, first in islice(find_lookalike_keys(history).items(), 1)
+    ]
+
+
+def find_lookalike_keys(history: History) -> dict[Hashable, Hashable]:
+    """Maps each key such as "1" to the first key that differs from it only in type, such as 1."""
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         keys: Iterable[Hashable] = (columns.values.frozen_value(code) for code in list_distinct_codes(columns.key))
     else:
         keys = {op.key: None for op in history}
     keys_by_text: dict[str, Hashable] = {}
+    lookalikes: dict[Hashable, Hashable] = {}
     for key in keys:
         if isinstance(key, int | float | str):
-            other = keys_by_text.setdefault(stringify_value_ignoring_type(key), key)
-            if other != key:
-                return [
-                    (
-                        f"keys {format_frozen_value(other)} and {format_frozen_value(key)} are different keys: types "
-                        "are never converted"
-                    )
-                ]
-    return []
+            first = keys_by_text.setdefault(stringify_value_ignoring_type(key), key)
+            if first != key:
+                lookalikes[key] = first
+    return lookalikes
 
 
 def iter_nested_scalars(value: Any) -> Iterator[Hashable]:

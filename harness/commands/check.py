@@ -9,7 +9,7 @@ import logging
 import shlex
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
@@ -31,6 +31,7 @@ from splitbrain.checker.formats.field_roles import parse_field_options
 from splitbrain.checker.formats.folders import list_unread_files
 from splitbrain.checker.models.catalog import find_declared_model
 from splitbrain.checker.questions import InputError
+from splitbrain.checker.scheduling.scheduler import Progress
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import (
@@ -321,6 +322,11 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
         copy, replace(settings, format=copy.suffix[1:], fields=fields), original_file=file
     )
     with _add_file_name_to_errors(file, settings):
+        if original.has_only_completions and result.verdict.verdict == "valid":
+            # The copy has invocations that make all operations concurrent, and only the original shows that guess.
+            original_verdict = _check_file_with_settings(file, replace(settings, witness=None))
+            if original_verdict.verdict == "unknown":
+                result = result._replace(verdict=result.verdict.downgrade_to_unknown(original_verdict.reason))
         reject_unused_roles(result.verdict, settings.fields)
         report_data_lost_in_format_conversion(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options
@@ -401,6 +407,12 @@ def _make_check_command(file: Path, settings: CheckSettings) -> list[str]:
 def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict:
     if (verdict := recheck_history_with_run_settings(file, settings, display)) is not None:
         return verdict
+    return _check_file_with_settings(file, settings, display.show_check_progress)
+
+
+def _check_file_with_settings(
+    file: Path, settings: CheckSettings, progress: Callable[[Progress], None] | None = None
+) -> Verdict:
     return check_file(
         file,
         model=settings.model_name,
@@ -410,7 +422,7 @@ def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProg
         allow_torn_tail=settings.allow_torn_tail,
         workload=settings.workload,
         workers=settings.workers,
-        progress=display.show_check_progress,
+        progress=progress,
         witness_file=settings.witness,
         options=settings.model_options,
         order=settings.order,

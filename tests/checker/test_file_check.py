@@ -623,7 +623,7 @@ def test_verdict_that_depends_on_contradictory_times_is_rejected(
     assert run_check([str(path), "--model", "register", "--order", "events"]) == 1
     numbered = [{"index": index, **json.loads(line)} for index, line in enumerate(CONTRADICTORY_TIMES.splitlines())]
     path.write_text("\n".join(map(json.dumps, numbered)))
-    assert run_check([str(path), "--model", "register"]) == 1  # Indices take precedence over times.
+    assert run_check([str(path), "--model", "register"]) == 2  # Indices do not settle the question.
     path.write_text(CONTRADICTORY_TIMES.replace('"value":null', '"value":1'))
     assert run_check([str(path), "--model", "register"]) == 0  # This history is valid in both orders.
     path.write_text(STALE)

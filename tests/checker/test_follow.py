@@ -104,7 +104,8 @@ def test_following_stops_when_the_file_is_idle(start_writer: StartWriter) -> Non
     verdict = check_growing_history_file(
         FollowOptions(writer.path, make_model("register"), idle_seconds=60), watch=reports.append
     )
-    assert (verdict.verdict, verdict.operations) == ("valid", 2)
+    assert (verdict.verdict, verdict.operations) == ("unknown", 2)
+    assert verdict.reason.startswith("the operation of line 3 was still open when the file had not grown for 60 s")
     assert 60 <= writer.now < 62
     assert reports[-1] == FollowProgress(operations=2, lag=1)
 

@@ -140,6 +140,9 @@ def check_in_every_way(case: Case, rng: Random, path: Path) -> dict[str, int]:
             lambda: check_file(path, name, init, options=model_options, order=order, fields=case.fields)
         ),
     }
+    has_open_operation = 2 * sum("invoke" in event.values() for event in events) > len(events)
+    if has_open_operation and statuses["batch"] == STATUSES["valid"]:
+        assert statuses.pop("follow") == 3
     if name:
         statuses["check"] = get_status(lambda: check(History.from_events(case.events, fields=case.fields), model))
         statuses["Checker"] = get_status(stream)

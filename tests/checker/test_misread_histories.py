@@ -92,10 +92,6 @@ def test_verdict_or_question(check, operations, expected):
         assert check(operations).verdict == expected
 
 
-def test_writes_without_any_value_get_a_warning(check):
-    assert "no write has a value" in check([op("write"), read(None)]).warnings[0]
-
-
 def test_user_can_say_that_nil_was_written(check):
     assert check([*late("write", 1, 2), read(None)], options={"meaning": "write=ignored"}).verdict == "valid"
 

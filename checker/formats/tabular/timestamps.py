@@ -387,7 +387,7 @@ def scale_to_nanoseconds(history: History, *, may_guess: bool = True) -> History
     `index` field of their events. Without `may_guess`, only Unix timestamps that cannot be nanoseconds are converted.
     """
     columns = history.columns
-    if not len(columns) or history.kept or not can_order_by_time(columns):
+    if not len(columns) or history.kept or np.any(columns.invoke_index != UNKNOWN) or not can_order_by_time(columns):
         return history
     times = np.concatenate([columns.invoke_time, columns.return_time[columns.return_time != UNKNOWN]])
     unit = infer_time_unit(times)

@@ -246,7 +246,7 @@ COMPLETIONS = """[{:process 0, :type :ok, :f :txn, :value [[:append :a 5] [:r :b
 def test_history_of_only_completions_is_checked_without_real_time() -> None:
     history = load_from_bytes(COMPLETIONS.encode())
     assert [(op.process, op.f, op.invoked, op.returned) for op in history] == [(0, "txn", 0, 2), (1, "txn", 1, 3)]
-    assert "the checker ignores real time" in history.warnings[0]
+    assert "it has only completions" in history.warnings[0]
     verdict = check(history, make_model("list-append"))
     assert verdict.verdict == "invalid"
     assert "G1c" in verdict.explanation

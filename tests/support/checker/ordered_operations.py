@@ -6,7 +6,7 @@ from splitbrain.checker import Budget, History, check, make_model
 def list_signatures(history, model=None):
     verdict = check(history, model or make_model("ordered"), Budget(seconds=None))
     assert verdict.verdict == ("invalid" if verdict.anomalies else "valid"), verdict.reason
-    assert not verdict.warnings
+    assert all(warning.endswith(" tried") for warning in verdict.warnings)  # A function may never succeed.
     return {f"{rule}/{kind}".rstrip("/") for rule, row in verdict.anomalies.items() for kind in row["examples"]}
 
 
