@@ -211,7 +211,8 @@ class ValueTable:
         """Returns the value as the decoder's type, or raises `msgspec.ValidationError`."""
         if self._storage_forms[code] == _STORED_AS_BYTES:
             return decoder.decode(self._stored[code])
-        return msgspec.convert(self[code], decoder.type)
+        record: _Record = msgspec.convert(self[code], decoder.type)
+        return record
 
     def decode_all(self, codes: Sequence[int]) -> list[Any]:
         stored, forms = self._stored, self._storage_forms

@@ -119,7 +119,8 @@ class ListVersions:
         `self.value` holds the longest read of each key, and each of `reads` must be a prefix of that longest read. For
         example, if the key's elements start at index 10 and the read returned three of them, the result is 13.
         """
-        return self.first[self.table.key[reads]] + self.table.length[reads]
+        ends: Ints = self.first[self.table.key[reads]] + self.table.length[reads]
+        return ends
 
 
 def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_keys: bool = False) -> None:

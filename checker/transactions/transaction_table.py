@@ -370,7 +370,7 @@ def _parse_micro_operations(
     for mop in body:
         if isinstance(mop, list | tuple) and len(mop) == 4 and type(mop[3]) is int:
             has_revisions = True
-            revisions.append((txn, *mop[1:]))
+            revisions.append((txn, mop[1], mop[2], mop[3]))
         elif not isinstance(mop, list | tuple) or len(mop) != 3:
             problem = (
                 "a micro-operation must be [function, key, value], perhaps with a revision (a whole number) after it, "

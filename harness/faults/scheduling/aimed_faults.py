@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -131,7 +132,7 @@ def build_scheduling_rules_for_chosen_nodes(
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]
-    fields = msgspec.structs.asdict(get_fault_scheduling_rules(fault_type, ())) | {
+    fields: dict[str, Any] = msgspec.structs.asdict(get_fault_scheduling_rules(fault_type, ())) | {
         "variants": variants,
         "opening_variants": (),
         "long_run_variants": (),
