@@ -138,12 +138,12 @@ def check(
     if not require_success:
         return verdict
     verdict = downgrade_if_untested(verdict, attempt.interpretation.history, attempt.model)
-    if verdict.verdict == VALID and history.has_only_completions:
-        return _downgrade_if_starts_matter(verdict, history, model, meter)
-    return verdict
+    return _downgrade_if_starts_matter(verdict, history, model, meter)
 
 
 def _downgrade_if_starts_matter(verdict: Verdict, history: History, model: Model, meter: BudgetMeter) -> Verdict:
+    if verdict.verdict != VALID or not history.has_only_completions:
+        return verdict
     for sequential in unknown_starts.iter_sequential_histories(history):
         keyed, _ = _normalize_keys_and_functions(sequential, model)
         strict_verdict = _recheck(model, keyed, meter)

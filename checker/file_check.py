@@ -109,11 +109,8 @@ def check_file(
         history, chosen_model = _choose_model(history, model, init, options)
         meter = BudgetMeter(budget)
         verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
-        reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
-        if _may_have_late_values(chosen_model, options):
-            reject_updates_without_values(history, verdict, has_init=init is not None)
+        _reject_guesses(history, chosen_model, meter, verdict, init, options)
         reject_if_key_types_change_verdict(history, chosen_model, meter, verdict, fields or {})
-        reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
         verdict = _reconsider_fields(history, chosen_model, meter, verdict, fields or {})
         if model is None:
             verdict = compare_with_other_models(history, verdict, meter, init, options)
@@ -126,6 +123,16 @@ def check_file(
     except KeyboardInterrupt:
         raise Interrupted(verdict) from None
     return verdict
+
+
+def _reject_guesses(
+    history: History, model: Model, meter: BudgetMeter, verdict: Verdict, init: Any, options: Mapping[str, Any] | None
+) -> None:
+    """Raises a question if the verdict depends on where the values are, or on what the results mean."""
+    reject_if_ignored_field_changes_verdict(history, model, meter, verdict)
+    if _may_have_late_values(model, options):
+        reject_updates_without_values(history, verdict, has_init=init is not None)
+    reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
 
 
 def _may_have_late_values(model: str | Model | None, options: Mapping[str, Any] | None) -> bool:

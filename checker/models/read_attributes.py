@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
-from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -55,7 +54,7 @@ class ReadAttributes:
         return tuple(freeze(getattr(op, name)) for name in self.names)
 
 
-_BY_MODEL_CLASS: WeakKeyDictionary[type[Model], ReadAttributes] = WeakKeyDictionary()
+_BY_MODEL_CLASS: dict[type[Model], ReadAttributes] = {}
 
 
 def get_read_attributes(model: Model) -> ReadAttributes:

@@ -9,7 +9,7 @@ import logging
 import shlex
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
@@ -31,7 +31,6 @@ from splitbrain.checker.formats.field_roles import parse_field_options
 from splitbrain.checker.formats.folders import list_unread_files
 from splitbrain.checker.models.catalog import find_declared_model
 from splitbrain.checker.questions import InputError
-from splitbrain.checker.scheduling.scheduler import Progress
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import (
@@ -407,11 +406,11 @@ def _make_check_command(file: Path, settings: CheckSettings) -> list[str]:
 def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict:
     if (verdict := recheck_history_with_run_settings(file, settings, display)) is not None:
         return verdict
-    return _check_file_with_settings(file, settings, display.show_check_progress)
+    return _check_file_with_settings(file, settings, display)
 
 
 def _check_file_with_settings(
-    file: Path, settings: CheckSettings, progress: Callable[[Progress], None] | None = None
+    file: Path, settings: CheckSettings, display: CheckProgressDisplay | None = None
 ) -> Verdict:
     return check_file(
         file,
@@ -422,7 +421,7 @@ def _check_file_with_settings(
         allow_torn_tail=settings.allow_torn_tail,
         workload=settings.workload,
         workers=settings.workers,
-        progress=progress,
+        progress=display.show_check_progress if display else None,
         witness_file=settings.witness,
         options=settings.model_options,
         order=settings.order,

@@ -253,7 +253,7 @@ def test_history_of_only_completions_is_checked_without_real_time() -> None:
     without_processes = load_from_bytes(COMPLETIONS.replace(":process 0, ", "").replace(":process 1, ", "").encode())
     assert len({op.process for op in without_processes}) == 2  # The operations must not be attributed to one client.
     stale = b"""{"process":0,"type":"ok","f":"write","value":1}\n{"process":1,"type":"ok","f":"read","value":null}\n"""
-    assert check(load_from_bytes(stale), make_model("register")).verdict == "valid"
+    assert check(load_from_bytes(stale), make_model("register")).verdict == "unknown"
     assert check(load_from_bytes(stale.replace(b"null", b"2")), make_model("register")).verdict == "invalid"
 
 
