@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import sys
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -13,6 +12,7 @@ from typing import Any
 
 from .models.base import Model, ModelError
 from .models.user_model_validation import describe_exception, validate_model_instance
+from .text_decoding import NotTextError, decode_text
 
 EXITED_WHILE_LOADING = "ended the program while it was loaded: put what it runs under if __name__ == '__main__'"
 _FILE_REFERENCE = re.compile(r"(?P<file>.+\.py)(?::(?P<name>\w+))?")
@@ -69,6 +69,8 @@ def _load_model_file(file: Path) -> ModuleType:
         return load_user_module(file)
     except SyntaxError as error:
         raise ModelError(f"{file} is not valid Python: {error.msg} (line {error.lineno})") from None
+    except NotTextError as error:
+        raise ModelError(f"{file} is {error}") from None
     except SystemExit:
         raise ModelError(f"{file} {EXITED_WHILE_LOADING}") from None
     except Exception as error:
@@ -88,11 +90,7 @@ def load_user_module(file: Path) -> ModuleType:
     sys.modules[module.__name__] = module
     if str(file.parent) not in sys.path:
         sys.path.append(str(file.parent))
-    data = file.read_bytes()
-    encoding = json.detect_encoding(data)
-    # Python reads UTF-8 and declared encodings by itself, but not the UTF-16 of Windows PowerShell.
-    source = data if encoding == "utf-8" else data.decode(encoding)
-    code = compile(source, file, "exec", dont_inherit=True)
+    code = compile(decode_text(file.read_bytes()), file, "exec", dont_inherit=True)
     exec(code, vars(module))  # noqa: S102 - the user asked to run this file
     return module
 

@@ -114,6 +114,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "user_models",
             "verdict",
             "terminal_escaping",
+            "text_decoding",
             "watches.anomalies",
         },
         "workloads": {

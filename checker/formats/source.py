@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import io
-import re
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -13,6 +12,7 @@ from pathlib import Path
 
 from ..budget import CLOCK
 from ..history import HistoryError
+from ..text_decoding import NotTextError, decode_text, is_utf8
 from . import input_limits
 from .field_roles import FieldRoles
 
@@ -20,11 +20,6 @@ BLOCK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
 GZIP_MAGIC = b"\x1f\x8b"
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-_WIDE_ENCODING = re.compile(
-    rb"(?P<utf_32>\xff\xfe\0\0|\0\0\xfe\xff)|(?P<utf_16>\xff\xfe|\xfe\xff)"
-    rb"|(?P<utf_16_le>[\t-~]\0)|(?P<utf_16_be>\0[\t-~])"
-)
-"""UTF-16 and UTF-32 begin with a byte order mark, or with a zero byte next to an ASCII character."""
 
 
 class Source:
@@ -51,14 +46,8 @@ class Source:
         # otherwise decompress the data.
         self._is_gzip = False
         self._is_gzip = self._read_prefix(len(GZIP_MAGIC)) == GZIP_MAGIC
-        encoding_match = _WIDE_ENCODING.match(self._read_prefix(4))
-        if encoding_match is not None and encoding_match.lastgroup is not None:
-            encoding = encoding_match.lastgroup
-            try:
-                self._data = self.read_bytes().decode(encoding).encode()
-            except UnicodeDecodeError as error:
-                name = encoding.replace("_", "-").upper()
-                raise HistoryError(f"not text: it begins as {name}, but byte {error.start} does not fit") from None
+        if not is_utf8(self._read_prefix(4)):
+            self._data = _decode_history(self.read_bytes()).encode()
             self._is_gzip = False
 
     def head(self) -> bytes:
@@ -94,17 +83,7 @@ class Source:
 
         With `allow_torn_tail`, an incomplete character at the end is dropped.
         """
-        data = _concatenate_chunks(self._read_text_chunks())
-        try:
-            text = data.decode("utf-8-sig")
-        except UnicodeDecodeError as error:
-            if not (allow_torn_tail and error.reason == "unexpected end of data"):
-                line = data.count(b"\n", 0, error.start) + 1
-                raise HistoryError(
-                    f"not text: byte {data[error.start]:#04x} is not UTF-8, expected a text file in UTF-8 or UTF-16",
-                    line,
-                ) from None
-            text = data[: error.start].decode("utf-8-sig")
+        text = _decode_history(_concatenate_chunks(self._read_text_chunks()), allow_torn_tail=allow_torn_tail)
         if "\r" in text and "\n" not in text:
             text = text.replace("\r", "\n")
         if "\0" in text:
@@ -158,6 +137,18 @@ class Source:
             if first_end >= 0:
                 line_bytes = len(chunk) - chunk.rfind(line_end) - 1
             yield chunk
+
+
+def _decode_history(data: bytes, *, allow_torn_tail: bool = False) -> str:
+    try:
+        return decode_text(data)
+    except NotTextError as error:
+        if allow_torn_tail and error.is_truncated:
+            return error.text
+        raise HistoryError(
+            f"not text: byte {error.byte:#04x} is not {error.encoding}, expected a text file in UTF-8 or UTF-16",
+            error.line,
+        ) from None
 
 
 def _concatenate_chunks(chunks: Iterator[bytes]) -> bytes:

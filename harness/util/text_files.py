@@ -1,36 +1,40 @@
-"""Reads the files that users write: UTF-8, UTF-16 or UTF-32, with or without a byte order mark.
-
-Windows PowerShell writes UTF-16, and some editors start UTF-8 with a byte order mark.
-"""
+"""Reads the files that users write, in any encoding that `checker/text_decoding.py` knows."""
 
 from __future__ import annotations
 
 import importlib.util
-import json
 import re
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
+from splitbrain.checker.text_decoding import NotTextError, decode_text
 from splitbrain.harness.util.errors import UsageError
 
 T = TypeVar("T")
 CONFLICT_MARKER = re.compile(r"(?m)^([<|>])\1{6}( |$)")
+BYTE_POSITION = re.compile(r"\(byte (\d+)\)$")
 
 
 def read_user_text(path: Path, errors: str = "strict") -> str:
     """Returns a file's text with Unix line endings. Raises `OSError`, or `UsageError` for another encoding."""
-    data = path.read_bytes()
-    encoding = json.detect_encoding(data)  # This works for any text that starts with ASCII or a byte order mark.
     try:
-        return data.decode(encoding, errors).replace("\r\n", "\n").replace("\r", "\n")
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
-        raise UsageError(
-            f"{path} is not text in {error.encoding.upper()}: line {line} has the byte"
-            f" {error.object[error.start]:#04x}; save the file as UTF-8"
-        ) from None
+        return decode_text(path.read_bytes(), errors).replace("\r\n", "\n").replace("\r", "\n")
+    except NotTextError as error:
+        raise UsageError(f"{path} is {error}") from None
+
+
+def read_user_json(path: Path, schema: type[T]) -> T:
+    """Raises like `read_user_text` and `msgspec.json.decode`, but a syntax error names its line instead of a byte."""
+    data = read_user_text(path).encode()
+    try:
+        return msgspec.json.decode(data, type=schema)
+    except msgspec.DecodeError as error:
+        if position := BYTE_POSITION.search(str(error)):
+            line = data.count(b"\n", 0, int(position[1])) + 1
+            raise msgspec.DecodeError(BYTE_POSITION.sub(f"(line {line})", str(error))) from None
+        raise
 
 
 def read_user_toml(path: Path, schema: type[T]) -> T:

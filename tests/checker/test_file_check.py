@@ -69,9 +69,9 @@ BAD_FILES: dict[str, tuple[bytes, str]] = {
         GOOD.replace('"ok"', '"okay"').encode(),
         "line 2: unknown type 'okay', expected one of invoke, ok, fail, info",
     ),
-    "binary": (bytes(range(256)), "not text: byte 0x80 is not UTF-8, expected a text file in UTF-8 or UTF-16"),
+    "binary": (bytes(range(256)), "not text: byte 0xd8 is not UTF-16-BE, expected a text file in UTF-8 or UTF-16"),
     "code-page": (GOOD.replace("k", "Zürich").encode("cp1252"), "line 1: not text: byte 0xfc is not UTF-8"),
-    "torn-utf-16": (GOOD.encode("utf-16")[:-1], "not text: it begins as UTF-16, but byte"),
+    "torn-utf-16": (GOOD.encode("utf-16")[:-1], "line 2: not text: byte 0x0a is not UTF-16-LE"),
     "prose": (
         b"Dear reader,\n",
         (

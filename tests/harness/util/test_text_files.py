@@ -2,9 +2,11 @@
 
 import sys
 
+import msgspec
 import pytest
 
-from splitbrain.checker.user_models import load_user_module
+from splitbrain.checker import ModelError
+from splitbrain.checker.user_models import load_model, load_user_module
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter_and_call_prepare
 from splitbrain.harness.adapters.preparation import dependencies
 from splitbrain.harness.campaigns.config import read_campaign
@@ -13,6 +15,7 @@ from splitbrain.harness.commands.repeat import read_published_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
 from splitbrain.harness.failures.schedule_file import _read_entries
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.text_files import read_user_json
 
 ADAPTER = """from splitbrain.systems import System
 class Store(System):
@@ -67,3 +70,24 @@ def test_an_adapter_may_declare_its_encoding(tmp_path):
     path.write_text(f"# coding: latin-1\n{ADAPTER}", encoding="latin-1")
     assert not dependencies.install_adapter_libraries(path, print)
     assert FILES["adapter"][1](path).settings == {"first_start": "é"}
+
+
+@pytest.mark.parametrize(
+    "text, message",
+    [
+        ('[\r\n{"é": "ééééééééé"},\r\n{"a": 1,}\r\n]', r"trailing comma in object \(line 3\)$"),
+        ('[\n{"a": 1}\n{"a": 2}\n]', r"\(line 3\)$"),
+        ("[\n// a comment\n]", r"\(line 2\)$"),
+        ("[\n1\n]", r"Expected `object`, got `int` - at `\$\[0\]`$"),
+    ],
+)
+def test_json_syntax_error_names_its_line(tmp_path, text, message):
+    (tmp_path / "file.json").write_bytes(text.encode("utf-16"))
+    with pytest.raises(msgspec.DecodeError, match=message):
+        read_user_json(tmp_path / "file.json", list[dict])
+
+
+def test_model_in_another_encoding_is_explained(tmp_path):
+    (tmp_path / "model.py").write_text('\n"é"', encoding="cp1252")
+    with pytest.raises(ModelError, match="line 2 has the byte 0xe9; save the file as UTF-8"):
+        load_model(str(tmp_path / "model.py"))
