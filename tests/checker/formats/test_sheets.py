@@ -5,9 +5,11 @@ from __future__ import annotations
 import io
 import re
 import zipfile
+from datetime import date, datetime
 from pathlib import Path
 from typing import Any
 
+import openpyxl
 import pytest
 
 from splitbrain.checker import check, make_model
@@ -230,6 +232,9 @@ def build_workbook(*sheets: list[list[str]]) -> bytes:
         archive.writestr("xl/_rels/workbook.xml.rels", relationships % relations)
         document = f'<Relationship Id="r" Type="{OFFICE}/relationships/officeDocument" Target="xl/workbook.xml"/>'
         archive.writestr("_rels/.rels", relationships % document)
+        content_type = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet.main+xml"
+        part = f'<Override PartName="/xl/workbook.xml" ContentType="{content_type}"/>'
+        archive.writestr("[Content_Types].xml", f'<Types xmlns="{PACKAGE}/content-types">{part}</Types>')
     return file.getvalue()
 
 
@@ -284,12 +289,42 @@ def test_oversized_sheet_is_rejected_before_allocation() -> None:
     wide_and_long = f"<row>{cell * 5000}</row>" + f"<row>{cell}</row>" * 5000
     with pytest.raises(HistoryError, match="more than the limit of 20,000,000 cells"):
         load_from_bytes(append_rows(build_workbook(ROWS), wide_and_long))
-    ods = io.BytesIO()
-    with zipfile.ZipFile(ods, "w") as archive:
-        row = '<table:table-cell table:number-columns-repeated="1000" office:value="1"/>'
-        archive.writestr("content.xml", f'<table:table><table:table-row table:number-rows-repeated="1000000">{row}')
-    with pytest.raises(HistoryError, match="1,000,000 rows and 1,000 columns"):
-        load_from_bytes(ods.getvalue())
+    repeated = f'<table:table-row table:number-rows-repeated="1000000">{build_ods_cell("1", 1000)}</table:table-row>'
+    with pytest.raises(HistoryError, match="limit"):
+        load_from_bytes(build_ods(repeated))
+
+
+def build_ods_cell(text: str, count: int = 1) -> str:
+    start = f'<table:table-cell table:number-columns-repeated="{count}" office:value-type="string">'
+    return f"{start}<text:p>{text}</text:p></table:table-cell>"
+
+
+def build_ods(rows: str) -> bytes:
+    file = io.BytesIO()
+    with zipfile.ZipFile(file, "w") as archive:
+        archive.writestr("mimetype", "application/vnd.oasis.opendocument.spreadsheet")
+        archive.writestr("META-INF/manifest.xml", "<manifest:manifest/>")
+        archive.writestr("content.xml", f'<table:table table:name="S1">{rows}</table:table>')
+    return file.getvalue()
+
+
+def test_ods_is_read_like_xlsx() -> None:
+    rows = "".join(f"<table:table-row>{''.join(map(build_ods_cell, row))}</table:table-row>" for row in ROWS)
+    assert summarize(load_from_bytes(build_ods(rows))) == EXPECTED
+
+
+def test_xlsx_has_times_but_dates_alone_are_refused(tmp_path: Path) -> None:
+    def load_times(start: date, end: date) -> History:
+        workbook = openpyxl.Workbook()
+        workbook.active.append(["op", "key", "start", "end"])
+        workbook.active.append(["read", "a_x002D_b", start, end])
+        workbook.save(tmp_path / "history.xlsx")
+        return load(tmp_path / "history.xlsx")
+
+    (op,) = load_times(*(datetime.fromisoformat(f"2026-01-31 12:00:0{second}") for second in ("1.250", "2")))
+    assert (op.key, op.return_time - op.invoke_time) == ("a-b", 750_000_000)
+    with pytest.raises(HistoryError, match="is a date without a time"):
+        load_times(date(2026, 1, 30), date(2026, 1, 31))
 
 
 @pytest.mark.parametrize(
