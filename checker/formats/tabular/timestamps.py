@@ -17,7 +17,9 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal, InvalidOperation
 from enum import StrEnum
+from functools import cache
 from itertools import chain, islice
+from types import ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
@@ -27,6 +29,7 @@ from ...history import History, HistoryError
 from ...history_columns import UNKNOWN
 from ...timestamp_order import can_order_by_time
 from ...value_interning import Integers
+from ..input_limits import exempt_from_memory_budget
 from ..reader_helpers import NumberedEvents, TruncatedInputError
 from .cell_parsing import CellError, parse_scientific_notation, strip_and_lowercase_cell
 
@@ -282,15 +285,19 @@ def _parse_clock_time(text: str) -> Timestamp:
     match = _CLOCK_TIME.fullmatch(text)
     if match is None:
         raise ValueError(text)
-    # `datetime` stops at microseconds, so the fraction of a second is parsed separately.
-    without_fraction = re.sub(r"[.,]\d+", "", text).replace("/", "-")
-    if match["day"]:
-        kind, nanoseconds = _from_datetime_object(datetime.fromisoformat(without_fraction))
-    else:
-        kind, nanoseconds = _from_datetime_object(time.fromisoformat(without_fraction))
-    if fraction := re.search(r"[.,](\d+)", text):
-        nanoseconds += int(fraction[1].ljust(9, "0"))
-    return kind, nanoseconds
+    # pandas would guess at other formats, such as 01/02/2024, so it gets only those of the pattern.
+    day = "" if match["day"] else "1970-01-01 "
+    moment = _import_pandas().Timestamp(day + text.replace(",", ".").replace("/", "-"))
+    kind, nanoseconds = _from_datetime_object(moment)
+    return TimestampKind.TIME_OF_DAY if day else kind, nanoseconds
+
+
+@cache
+def _import_pandas() -> ModuleType:
+    """Unlike `datetime`, pandas keeps nanoseconds. It is slow to import, and most histories have no dates."""
+    with exempt_from_memory_budget():
+        import pandas as pd
+    return pd
 
 
 def _from_datetime_object(value: datetime | date | time | timedelta) -> Timestamp:

@@ -12,6 +12,7 @@ from splitbrain.checker import check, make_model
 from splitbrain.checker.file_check import check_file
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
+from splitbrain.checker.formats.tabular.timestamps import TimestampKind, parse_timestamp
 from splitbrain.checker.history import History, HistoryError
 
 SPANS = [(0.1, 0.2), (0.7, 0.8), (0.4, 0.5)]
@@ -320,3 +321,25 @@ def test_column_names_may_spell_microseconds_with_mu(unit: str, tmp_path: Path) 
         return list(load(path))
 
     assert load_with(unit) == load_with("us")
+
+
+@pytest.mark.parametrize(
+    "text, kind, expected_ns",
+    [
+        ("1970-01-02T00:00:01.000000007Z", "WITH_ZONE", 86_401_000_000_007),
+        ("1970/01/01 01:00:00,123456789+0100", "WITH_ZONE", 123_456_789),
+        ("1969-12-31 23:59:59.999999999", "LOCAL", -1),
+        ("0001-01-01T00:00:00Z", "WITH_ZONE", -62_135_596_800 * 10**9),
+        ("00:01:00,000000001", "TIME_OF_DAY", 60_000_000_001),
+    ],
+)
+def test_dates_keep_their_nanoseconds(text: str, kind: str, expected_ns: int) -> None:
+    assert parse_timestamp(text) == (TimestampKind[kind], expected_ns)
+
+
+@pytest.mark.parametrize(
+    "text", ["01/02/2024 12:00:00", "2024-13-01 12:00:00", "2024-02-30 12:00:00", "25:00:00", "now"]
+)
+def test_ambiguous_or_impossible_date_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="is not a time"):
+        parse_timestamp(text)
