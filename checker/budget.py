@@ -14,13 +14,12 @@ Memory is limited in three ways:
 from __future__ import annotations
 
 import resource
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
+import psutil
 
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
@@ -40,7 +39,6 @@ _MEASURE_INTERVAL_SECONDS = 0.02
 _MEMORY_TOLERANCE = 1.25
 """Measured memory may exceed the budget by this factor, because the interpreter releases memory late. Searches are
 normally stopped earlier, by their own estimates."""
-_STATM = Path("/proc/self/statm")
 
 
 class BudgetClock:
@@ -114,14 +112,11 @@ class OutOfBudgetError(Exception):
 
 
 def read_resident_set_bytes() -> int:
-    """Returns the resident set size of this process. On systems without /proc, returns its peak instead."""
+    """Returns the resident set size of this process, or its peak if /proc does not show the process."""
     try:
-        return int(_STATM.read_bytes().split()[1]) * resource.getpagesize()
-    except OSError:
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        if sys.platform == "darwin":
-            return peak
-        return peak * 1024  # Systems other than macOS report the peak in KiB.
+        return psutil.Process().memory_info().rss
+    except psutil.Error:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
 class BudgetMeter:

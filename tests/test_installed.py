@@ -18,7 +18,7 @@ import pytest
 from splitbrain.harness import bootstrap
 from tests.support.source_tree import PACKAGES, ROOT, repository_files
 
-CHECKER_LIBRARIES = ("msgspec", "networkx", "numba", "numpy")
+CHECKER_LIBRARIES = ("msgspec", "networkx", "numba", "numpy", "psutil")
 MODULES_NOT_IMPORTED_BY_CHECKER = (
     *PACKAGES[:1],
     *PACKAGES[2:],

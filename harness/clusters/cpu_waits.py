@@ -14,6 +14,9 @@ import math
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from typing import Any
+
+import psutil
 
 from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
 from splitbrain.harness.record.subjects import CpuWait
@@ -30,14 +33,14 @@ class CpuWaitMeter:
 
     def __init__(self) -> None:
         self._sampled_ns: int | None = None
-        self._ticks = 0, 0
+        self._cpu_times = 0.0, 0.0
         self._waits_ns: dict[int, int] = {}  # by thread
         self._cores = measure_cpu_quota()
 
     def sample(self, now_ns: int, pids: Mapping[str, Iterable[int]], cpu_seconds: float) -> CpuWait | None:
         """Takes the processes of each node and client, and the processor time that the run has used meanwhile."""
-        start_ns, earlier, earlier_ticks = self._sampled_ns, self._waits_ns, self._ticks
-        self._ticks = _read_idle_and_all_ticks()
+        start_ns, earlier, earlier_times = self._sampled_ns, self._waits_ns, self._cpu_times
+        self._cpu_times = _read_idle_and_all_seconds()
         threads = {name: dict(each for pid in own for each in _read_waits_ns(pid)) for name, own in pids.items()}
         self._sampled_ns = now_ns
         self._waits_ns = {thread: wait_ns for own in threads.values() for thread, wait_ns in own.items()}
@@ -51,17 +54,17 @@ class CpuWaitMeter:
         length_ns = max([1, now_ns - start_ns, *(each for own in added_ns.values() for each in own)])
         # Threads that wait at the same moment lose that time once. They queue only while the processors are busy,
         # unless a quota holds them all up.
-        idle_ticks, all_ticks = self._ticks[0] - earlier_ticks[0], self._ticks[1] - earlier_ticks[1]
-        busy_ns = length_ns * (1 - idle_ticks / max(1, all_ticks))
+        idle_seconds, all_seconds = self._cpu_times[0] - earlier_times[0], self._cpu_times[1] - earlier_times[1]
+        busy_ns = length_ns * (1 - idle_seconds / (all_seconds or 1))
         waits_ns = {name: max([min(sum(own), busy_ns), *own]) for name, own in added_ns.items()}
         shares = {name: round(ns / length_ns, 2) for name, ns in waits_ns.items() if ns >= MIN_SHARE * length_ns}
-        own_share = self._compute_own_share(cpu_seconds, (now_ns - start_ns) / SECOND, all_ticks - idle_ticks)
+        own_share = self._compute_own_share(cpu_seconds, (now_ns - start_ns) / SECOND, all_seconds - idle_seconds)
         narrow = tuple(name for name in shares if name != CLIENTS and _is_narrow(added_ns[name]))
         return CpuWait(now_ns - length_ns, now_ns, shares, round(own_share, 2), narrow) if shares else None
 
-    def _compute_own_share(self, cpu_seconds: float, seconds: float, busy_ticks: int) -> float:
+    def _compute_own_share(self, cpu_seconds: float, seconds: float, busy_seconds: float) -> float:
         """Idle time is nobody's. A run that fills a quota of less than one core would not overload a real machine."""
-        used_seconds = min(self._cores * seconds, busy_ticks / os.sysconf("SC_CLK_TCK") or math.inf)
+        used_seconds = min(self._cores * seconds, round(busy_seconds, 6) or math.inf)
         return min(1.0, cpu_seconds / (seconds if self._cores < 1 else used_seconds))
 
 
@@ -82,11 +85,15 @@ def _is_narrow(waits_ns: Sequence[int]) -> bool:
     return sum(longest_ns) >= MIN_NARROW_SHARE * sum(waits_ns)
 
 
-def _read_idle_and_all_ticks() -> tuple[int, int]:
-    with suppress(OSError), open("/proc/stat", "rb") as file:
-        ticks = list(map(int, file.readline().split()[1:9]))  # see proc_stat(5)
-        return ticks[3] + ticks[4], sum(ticks)
-    return 0, 0
+def _read_idle_and_all_seconds() -> tuple[float, float]:
+    with suppress(OSError):
+        return split_cpu_times(psutil.cpu_times())
+    return 0.0, 0.0
+
+
+def split_cpu_times(times: Any) -> tuple[float, float]:
+    """Returns the idle and the total seconds of a result of `psutil.cpu_times`. The time of guests is in `user` too."""
+    return times.idle + times.iowait, sum(times) - times.guest - times.guest_nice
 
 
 def _read_waits_ns(pid: int) -> Iterator[tuple[int, int]]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 import msgspec
+import psutil
 
 from splitbrain.harness.clusters.cpu_waits import CLIENTS, CpuWaitMeter
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -83,24 +84,19 @@ def read_run_cpu_seconds(pids: set[int]) -> dict[int, float]:
 
 def read_cpu_seconds(pid: int, *, with_reaped_children: bool = False) -> float:
     """Returns the CPU time that a process has used so far, or 0 if the process has exited."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        fields_after_name = _read_proc_file(pid, "stat").rpartition(b")")[2].split()
-        # These fields are utime and stime, and then cutime and cstime; see proc_pid_stat(5).
-        end = 15 if with_reaped_children else 13
-        return sum(map(int, fields_after_name[11:end])) / os.sysconf("SC_CLK_TCK")
+    with contextlib.suppress(psutil.Error, OSError):
+        times = psutil.Process(pid).cpu_times()
+        children_seconds = times.children_user + times.children_system if with_reaped_children else 0.0
+        return times.user + times.system + children_seconds
     return 0.0
 
 
 def read_written_bytes(pid: int) -> int:
     """Returns the bytes that a process has written to disk, or 0 if it has exited or belongs to another user."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
-        return int(_read_proc_file(pid, "io").partition(b"\nwrite_bytes:")[2].split()[0])
+    # psutil has no `io_counters` if the kernel does not account for I/O.
+    with contextlib.suppress(psutil.Error, OSError, AttributeError):
+        return psutil.Process(pid).io_counters().write_bytes
     return 0
-
-
-def _read_proc_file(pid: int, name: str) -> bytes:
-    with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
-        return file.read()
 
 
 def folder_size_bytes(folder: Path | str) -> int:

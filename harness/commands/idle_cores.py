@@ -6,35 +6,35 @@ Other programs count as part of the run. That includes its containers, and errs 
 from __future__ import annotations
 
 import os
-import re
 from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 
+import psutil
+
 from splitbrain.harness.campaigns.executors.local_process_pool import MIN_CORES_PER_JOB
+from splitbrain.harness.clusters.cpu_waits import split_cpu_times
 
 MAX_UTILIZATION = 0.75  # Starts and checks need more than a run's average.
-MIN_TICKS = 300  # three seconds
+MIN_SECONDS = 3.0
 
 
-class CpuTicks(NamedTuple):
-    busy: int  # summed over the cores that this process may run on
-    elapsed: int
+class CpuSeconds(NamedTuple):
+    busy: float  # summed over the cores that this process may run on
+    elapsed: float
 
 
-def read_cpu_ticks() -> CpuTicks:
-    busy = elapsed = 0
+def read_cpu_seconds() -> CpuSeconds:
+    busy = elapsed = 0.0
     with suppress(OSError):
-        for number, fields in re.findall(r"(?m)^cpu(\d+) (.*)", Path("/proc/stat").read_text()):
-            if int(number) in os.sched_getaffinity(0):
-                user, nice, system, idle, iowait, irq, softirq, steal, *_ = map(int, fields.split())
-                elapsed = user + nice + system + idle + iowait + irq + softirq + steal
-                busy += elapsed - idle - iowait
-    return CpuTicks(busy, elapsed)
+        for number, times in enumerate(psutil.cpu_times(percpu=True)):
+            if number in os.sched_getaffinity(0):
+                idle, elapsed = split_cpu_times(times)
+                busy += elapsed - idle
+    return CpuSeconds(busy, elapsed)
 
 
-def advise_on_idle_cores(before: CpuTicks, after: CpuTicks, allowed_cores: float) -> str | None:
-    if after.elapsed - before.elapsed < MIN_TICKS:
+def advise_on_idle_cores(before: CpuSeconds, after: CpuSeconds, allowed_cores: float) -> str | None:
+    if after.elapsed - before.elapsed < MIN_SECONDS:
         return None
     busy_cores = (after.busy - before.busy) / (after.elapsed - before.elapsed)
     jobs = int(MAX_UTILIZATION * allowed_cores / max(busy_cores, MIN_CORES_PER_JOB))

@@ -12,7 +12,7 @@ from statistics import fmean
 from msgspec.structs import replace
 
 from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
-from splitbrain.harness.commands.idle_cores import advise_on_idle_cores, read_cpu_ticks
+from splitbrain.harness.commands.idle_cores import advise_on_idle_cores, read_cpu_seconds
 from splitbrain.harness.commands.run_groups import is_mainly_about, summarize_groups
 from splitbrain.harness.config.spec import EXTERNAL_CLUSTER, RunSpec
 from splitbrain.harness.failures.experiment import EXPERIMENT_BUDGET_SHARE, can_experiment_with, run_experiment
@@ -119,7 +119,7 @@ class SeedSeries:
 
 def run_seeds_sequentially(series: SeedSeries) -> None:
     """Makes the runs and experiments in this process. The first run always starts."""
-    runs, ticks = series.runs, read_cpu_ticks()
+    runs, cpu_seconds = series.runs, read_cpu_seconds()
     for seed in series.seeds:
         spec, start_seconds = series.make_spec(seed), runs.elapsed_seconds
         result = series.perform_run(spec, make_progress_reporter())
@@ -135,7 +135,7 @@ def run_seeds_sequentially(series: SeedSeries) -> None:
             spent = f"{runs.elapsed_seconds:.0f} of {runs.budget_seconds:g} s are spent"
             progress.print_message(f"run {len(runs.results)}: {result.outcome}; {spent}")
         may_advise = len(runs.results) == 1 and spec.cluster != EXTERNAL_CLUSTER
-        if may_advise and (advice := advise_on_idle_cores(ticks, read_cpu_ticks(), measure_cpu_quota())):
+        if may_advise and (advice := advise_on_idle_cores(cpu_seconds, read_cpu_seconds(), measure_cpu_quota())):
             progress.print_message(advice)
 
 

@@ -8,31 +8,26 @@ import signal
 from collections.abc import Sequence
 from contextlib import suppress
 
+import psutil
+
 from splitbrain.harness.util.errors import HostError
 
 MemoryLimits = tuple[int, int]
 """The soft and hard limits on the address space, each in bytes or `resource.RLIM_INFINITY`."""
 
-STATM_SIZE_FIELD = 0
-STATM_RESIDENT_FIELD = 1
-
 
 def address_space_bytes(pid: int) -> int:
     """Returns the size of the virtual address space of a process, or 0 if the process has exited."""
-    return _read_statm_bytes(pid, STATM_SIZE_FIELD)
+    with suppress(psutil.Error, OSError):
+        return psutil.Process(pid).memory_info().vms
+    return 0
 
 
 def resident_bytes(pid: int) -> int:
     """Returns the resident set size of a process, or 0 if the process has exited."""
-    return _read_statm_bytes(pid, STATM_RESIDENT_FIELD)
-
-
-def _read_statm_bytes(pid: int, field_index: int) -> int:
-    try:
-        with open(f"/proc/{pid}/statm", "rb", buffering=0) as file:
-            return int(file.read().split()[field_index]) * resource.getpagesize()
-    except (FileNotFoundError, ProcessLookupError):
-        return 0
+    with suppress(psutil.Error, OSError):
+        return psutil.Process(pid).memory_info().rss
+    return 0
 
 
 def get_or_set_memory_limits(pid: int, new_limits: MemoryLimits | None = None) -> MemoryLimits:

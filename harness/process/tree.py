@@ -14,7 +14,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from splitbrain.harness.process.memory_limits import address_space_bytes
 from splitbrain.harness.process.node_init_process import PROGRAM_ENDED_NAME, list_descendants
 
 # These signals are sent to every process in the tree, because a stopped or killed parent cannot pass them on to its
@@ -98,7 +97,10 @@ def have_all_exited(pids: Iterable[int]) -> bool:
 
 def has_lost_memory(pid: int) -> bool:
     """Returns whether the main thread is exiting or gone. /proc may then refuse access that it has allowed before."""
-    return not address_space_bytes(pid)
+    try:
+        return Path(f"/proc/{pid}/statm").read_bytes().startswith(b"0 ")  # Importers of this module may lack psutil.
+    except (FileNotFoundError, ProcessLookupError):
+        return True
 
 
 def _are_all_threads_in_states(pids: Iterable[int], states: frozenset[str | None]) -> bool:

@@ -100,10 +100,9 @@ def test_wait_of_only_a_few_threads_is_narrow(monkeypatch, waits_ms, is_narrow):
 
 @pytest.mark.parametrize("cores, busy_seconds, own_share", [(4, 0.5, 1), (4, 4, 0.12), (2, 4, 0.25), (0.5, 0.5, 0.5)])
 def test_only_the_work_of_others_lowers_the_own_share(monkeypatch, cores, busy_seconds, own_share):
-    per_second = os.sysconf("SC_CLK_TCK")
-    ticks, waits_ns = iter([(0, 0), ((4 - busy_seconds) * per_second, 4 * per_second)]), iter([0, SECOND // 2])
+    times, waits_ns = iter([(0, 0), (4 - busy_seconds, 4)]), iter([0, SECOND // 2])
     monkeypatch.setattr(cpu_waits, "measure_cpu_quota", lambda: cores)
-    monkeypatch.setattr(cpu_waits, "_read_idle_and_all_ticks", lambda: next(ticks))
+    monkeypatch.setattr(cpu_waits, "_read_idle_and_all_seconds", lambda: next(times))
     monkeypatch.setattr(cpu_waits, "_read_waits_ns", lambda pid: [(pid, next(waits_ns))])
     monkeypatch.setattr(cpu_waits, "_is_background", lambda _: False)
     meter = CpuWaitMeter()
