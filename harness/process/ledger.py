@@ -19,6 +19,7 @@ import msgspec
 
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.util.files import write_atomically
 
 # These are indexes into the fields of /proc/PID/stat. Index 0 is the first field after the command name.
 STAT_STATE_FIELD = 0
@@ -123,11 +124,9 @@ class ProcessLedger:
         self._path.unlink(missing_ok=True)
 
     def _write_file(self) -> None:
-        temp_path = self._path.with_suffix(".new")
         try:
-            temp_path.parent.mkdir(parents=True, exist_ok=True)
-            temp_path.write_bytes(msgspec.json.encode(self._record))
-            temp_path.replace(self._path)
+            self._path.parent.mkdir(parents=True, exist_ok=True)
+            write_atomically(self._path, msgspec.json.encode(self._record))
         except OSError as error:
             raise ClusterError(
                 f"cannot write the list of this run's processes to {self._path}: {error.strerror};"

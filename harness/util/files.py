@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import stat
 from collections.abc import Iterator
@@ -24,11 +23,17 @@ def temporary_path_for(path: Path) -> Path:
     return path.with_name(f"{path.name}.{uuid4().hex}.new")
 
 
-def write_atomically(path: Path, text: str) -> Path:
-    """Replaces a file so that a reader sees either the old or the new content, and returns the path."""
-    temporary_path = temporary_path_for(path)
-    temporary_path.write_text(text, encoding="utf-8")
-    return temporary_path.replace(path)
+def write_atomically(path: Path, content: str | bytes) -> Path:
+    """Replaces a file so that a reader sees either the old or the new content, and returns the path.
+
+    The file keeps its mode. A link at `path` is replaced, and its target stays as it is.
+    """
+    from boltons.fileutils import atomic_save
+
+    data = content.encode() if isinstance(content, str) else content
+    with atomic_save(str(path), part_file=temporary_path_for(path).name) as file:
+        file.write(data)
+    return path
 
 
 def set_aside(path: Path) -> Path:
@@ -81,11 +86,11 @@ def _open_lock_file(path: Path) -> int:
 
 
 def _acquire_flock(fd: int, *, wait: bool) -> bool:
+    # `FileLock` would create a folder that was just deleted again, and refuses the lock file of another user.
+    from filelock import lock_descriptor
+
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
+        return lock_descriptor(fd, blocking=wait)
     except OSError:
         # The file system does not support locks, so the caller proceeds without one.
         return True
-    return True

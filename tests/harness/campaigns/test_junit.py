@@ -6,6 +6,7 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
+from boltons import fileutils
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -99,16 +100,16 @@ def test_run_that_was_killed_has_taken_its_time_limit():
 def fill_disk(monkeypatch):
     def fill(at_file, *, stays_full):
         """Fails the first write of `at_file` that follows junit.xml."""
-        write_text, names = Path.write_text, []
+        atomic_save, names = fileutils.atomic_save, []
 
-        def write_unless_full(path, *args, **options):
-            names.append(path.name.removesuffix(".new").rpartition(".")[0])
+        def write_unless_full(path, **options):
+            names.append(Path(path).name)
             later = names[names.index("junit.xml") :] if "junit.xml" in names else []
             if at_file in later and (stays_full or at_file not in later[:-1]):
                 raise OSError(errno.ENOSPC, "No space left on device")
-            return write_text(path, *args, **options)
+            return atomic_save(path, **options)
 
-        monkeypatch.setattr(Path, "write_text", write_unless_full)
+        monkeypatch.setattr(fileutils, "atomic_save", write_unless_full)
 
     return fill
 
