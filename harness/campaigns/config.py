@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import difflib
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
+import durationpy
 import msgspec
 from msgspec import UNSET, UnsetType
 
@@ -16,8 +18,6 @@ from splitbrain.harness.util.text_files import read_user_text, read_user_toml
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 DEFAULT_PLAN = Plan()
-SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-DURATION_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*([smhd])")
 MANUAL_HINT = "docs/reference/campaigns.md describes the file"
 TOP_HINT = "belongs at the top of the file, above the first table"
 
@@ -106,16 +106,17 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def parse_duration_seconds(text: str, option: str) -> float:
-    """Converts a duration such as 90s, 10m, 6h or 1d to seconds. An empty string gives 0.
+    """Converts a duration such as 90s, 10m, 1h30m or 1d to seconds. An empty string gives 0.
 
     Raises `UsageError` if the text is not a positive duration. `option` is the option's name for that error message.
     """
     if not text:
         return 0.0
-    match = DURATION_PATTERN.fullmatch(text.strip())
-    if match is None or not float(match[1]):
-        raise UsageError(f"{option} must be like 90s, 10m or 6h, not {text!r}")
-    return float(match[1]) * SECONDS_PER_UNIT[match[2]]
+    with suppress(durationpy.DurationError):
+        seconds: float = durationpy.from_str(re.sub(r"\s+(?=[a-z])", "", text.strip())).total_seconds()
+        if seconds > 0:
+            return seconds
+    raise UsageError(f"{option} must be like 90s, 10m or 6h, not {text!r}")
 
 
 def read_campaign(path: Path) -> Campaign:

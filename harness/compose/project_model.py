@@ -10,10 +10,8 @@ import re
 from enum import StrEnum
 from typing import Any
 
+import durationpy
 import msgspec
-
-SECONDS_BY_UNIT = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
-DURATION_PART = re.compile(r"([\d.]+)(ms|us|µs|ns|h|m|s)")
 
 
 class Condition(StrEnum):
@@ -228,4 +226,5 @@ class Project(msgspec.Struct, frozen=True):
 
 def parse_duration_seconds(duration: str) -> float:
     """Converts a duration such as "1m30s" into seconds. The empty string gives 0."""
-    return sum(float(number) * SECONDS_BY_UNIT[unit] for number, unit in DURATION_PART.findall(duration))
+    seconds: float = durationpy.from_str(duration or "0").total_seconds()
+    return seconds

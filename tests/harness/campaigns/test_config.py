@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import expand_to_cells
@@ -83,3 +83,14 @@ def test_chaos_campaign_has_120_000_seeds_of_chaos() -> None:
     cells = expand_to_cells(read_campaign(ROOT / "campaigns" / "chaos.toml"))
     assert sum(cell.count for cell in cells) == 120_000
     assert {cell.plan.faults for cell in cells} == {("chaos",)}
+
+
+@pytest.mark.parametrize("text, seconds", [("", 0), ("90s", 90), (" 10 m", 600), ("1.5h", 5400), ("1d1h30m", 91_800)])
+def test_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
+    assert parse_duration_seconds(text, "time") == seconds
+
+
+@pytest.mark.parametrize("text", ["10", "0", "0s", "-5m", "1 0m", "5 minutes", "1h30", "m"])
+def test_malformed_duration_is_refused(text: str) -> None:
+    with pytest.raises(UsageError, match="time must be like 90s"):
+        parse_duration_seconds(text, "time")
