@@ -6,9 +6,6 @@ import math
 
 import msgspec
 
-Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
-
-
 DEFAULT_RUNS_TO_REPRODUCE = 10
 """The number of runs in which to try to reproduce a failure, if it is not known how often the failure occurs."""
 
@@ -31,19 +28,17 @@ def wilson_interval(hits: int, tries: int) -> Estimate:
     assert 0 <= hits <= tries, "there cannot be more hits than tries"
     if tries == 0:
         return Estimate(None)
-    rate = hits / tries
-    margin = Z_95 * math.sqrt(rate * (1 - rate) / tries + Z_95**2 / (4 * tries**2))
-    centre = rate + Z_95**2 / (2 * tries)
-    scale = 1 + Z_95**2 / tries
-    # The interval starts at exactly 0 if `hits` is 0, and ends at exactly 1 if `hits` equals `tries`. Rounding errors
-    # in the formula would give values such as 3e-17 instead.
-    low = (centre - margin) / scale if hits else 0.0
-    high = (centre + margin) / scale if hits < tries else 1.0
-    return Estimate(rate, low, high)
+    from scipy.stats import binomtest  # It is slow to import, and most commands need no interval.
+
+    interval = binomtest(hits, tries).proportion_ci(method="wilson")
+    return Estimate(hits / tries, float(interval.low), float(interval.high))
 
 
 def fisher_exact_p_value(hits: tuple[int, int], tries: tuple[int, int]) -> float:
-    """Returns the p-value of Fisher's one-sided exact test that the second group has a higher rate than the first."""
+    """Returns the p-value of Fisher's one-sided exact test that the second group has a higher rate than the first.
+
+    The run loop calls this while clients wait for it, so it must not stop to import scipy.
+    """
     total_hits = sum(hits)
     extreme_hit_counts = range(hits[1], min(total_hits, tries[1]) + 1)
     extreme_outcomes = sum(math.comb(tries[1], k) * math.comb(tries[0], total_hits - k) for k in extreme_hit_counts)
