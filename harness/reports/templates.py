@@ -120,6 +120,7 @@ def _html_environment() -> jinja2.Environment:
         lstrip_blocks=True,
     )
     filters: dict[str, Callable[..., object]] = {
+        "cell_code": _format_as_code_in_table,
         "code": _format_as_markdown_code,
         "code_spans": _render_code_spans,
         "counted": format_count,
@@ -154,6 +155,11 @@ def _escape_unless_markup(value: Any) -> str:
 
 def _format_as_markdown_code(text: str) -> Markup:
     return Markup(format_markdown_code(text))  # noqa: S704 - The code fence already neutralizes the text.
+
+
+def _format_as_code_in_table(text: str) -> Markup:
+    """A pipe ends a cell even within code. Only in a table does a backslash before it disappear."""
+    return _format_as_markdown_code(text.replace("|", "\\|"))
 
 
 def _render_code_spans(text: str) -> Markup:

@@ -11,7 +11,12 @@ from splitbrain.checker.terminal_escaping import escape_control_characters
 
 # This pattern matches the characters that Markdown reads as inline markup.
 # `_` and `]` are matched only where they could be markup, so that a name such as `read_round` is not escaped.
-MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
+MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~$]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
+# This one matches before the character that would start a heading, quote, list, task or rule, or underline the previous
+# line, if the text begins a block. It also matches before the hashes that would close a heading.
+MARKDOWN_BLOCK_MARKUP = re.compile(
+    r"^(?=>|(?:#+|[-+]|\[[ xX]\])(?: |$)|[-: ]*-[-: ]*$|=+$)|^\d+(?=[.)](?: |$))| (?=#+$)"
+)
 # A name in backticks, such as `snap/*.snap`, that can hold no HTML, link or table cell.
 QUOTED_NAME = re.compile(r"(?<![^\s(])(`[\w./* -]+`)(?![\w`])")
 # GitHub links `#12` to an issue and notifies `@name`, even after a backslash. It does neither in inline code.
@@ -52,14 +57,18 @@ def _hex_escape_last_character(match: re.Match[str]) -> str:
 
 def escape_markdown(text: str) -> str:
     """Returns untrusted text as one line that Markdown shows literally, without HTML, links or table cells."""
-    return _escape_markup(_collapse_to_one_line(text))
+    return _escape_block_markup(_escape_markup(_collapse_to_one_line(text)))
 
 
 def escape_markdown_prose(text: str) -> str:
     """Like `escape_markdown`, but plain names in backticks stay code."""
     parts = QUOTED_NAME.split(_collapse_to_one_line(text))
     parts[::2] = map(_escape_markup, parts[::2])
-    return "".join(parts)
+    return _escape_block_markup("".join(parts))
+
+
+def _escape_block_markup(markdown: str) -> str:
+    return MARKDOWN_BLOCK_MARKUP.sub(r"\g<0>\\", markdown)
 
 
 def _escape_markup(text: str) -> str:

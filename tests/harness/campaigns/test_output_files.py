@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import html
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pandas as pd
 import pytest
+from markdown_it import MarkdownIt
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns import campaign_folder
@@ -210,3 +212,15 @@ def test_cause_is_not_repeated_with_other_counts(tmp_path: Path, evidence: str, 
     (group,) = summarize_failure_groups(run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]))
     group = replace(group, cause="needs a kill: 4 of 4 runs with, 0 of 3 without", evidence=[evidence])
     assert group.remarks == [evidence] * is_remark
+
+
+def test_pipe_in_a_command_does_not_end_its_cell(tmp_path: Path) -> None:
+    def run_with_pipe(plan: Plan, progress: ProgressReporter, argv: list[str] | None) -> RunResult:
+        return replace(FakeRunner(lambda _: GENERIC_VIOLATION)(plan, progress, argv), command="run --set 'f=a|<b>'")
+
+    report = run_fake_campaign(tmp_path, run_with_pipe, Campaign("x", (Matrix(seeds=(1,)),)))
+    (group,) = summarize_failure_groups(report)
+    assert "a|<b>" in group.command
+    page = MarkdownIt().enable("table").render((report.folder / "summary.md").read_text())
+    assert f"<code>{html.escape(group.command, quote=False)}</code></td>" in page
+    assert "\\|" not in page

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from html import escape
+
 import pytest
+from markdown_it import MarkdownIt
 
 from splitbrain.harness.campaigns.seed_search import SeedSearchResult, _report_search_progress
 from splitbrain.harness.runner.run_result import RunResult
@@ -62,3 +65,35 @@ def test_seed_search_of_one_seed_uses_the_singular_in_progress_and_summary() -> 
     _report_search_progress(RecordingProgress(), search, 0.0, None)
     assert messages == ["1 seed, 1 simulated second, 1 violation"]
     assert search.summary.startswith("1 seed in 2.0 s (1 violation): 1 simulated second, 0 per second")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# example.com/store",
+        "> 12 | x",
+        "1. one",
+        "2) two",
+        "+ a",
+        "- a",
+        "--",
+        "---",
+        "===",
+        ":-:",
+        "[x] a",
+        "a #",
+        "#",
+    ],
+)
+@pytest.mark.parametrize("layout", ["{}", "- {}", "## {}", "above\n{}"])
+def test_text_at_the_start_of_a_block_is_no_markup(text: str, layout: str) -> None:
+    render = MarkdownIt().enable("table").render
+    assert render(layout.format(escape_markdown(text))) == render(layout.format("TEXT")).replace("TEXT", escape(text))
+
+
+@pytest.mark.parametrize(
+    "text, expected",
+    [("$a^2$", r"\$a^2\$"), ("[x] done", r"\[x] done"), *((text, text) for text in ("-5", "1.5 s", "+1", "--seed 1"))],
+)
+def test_only_what_github_reads_as_markup_is_escaped(text: str, expected: str) -> None:
+    assert escape_markdown(text) == expected
