@@ -212,7 +212,8 @@ def _check_single_history(file: Path, settings: CheckSettings, *, json: bool) ->
     if settings.report_folder is None:
         verdict, interrupted, page = _check_and_print_warnings(file, settings)
     else:
-        verdict, interrupted, page = _check_and_write_report(file, settings, settings.report_folder)
+        with _make_rereadable(file, settings) as source:
+            verdict, interrupted, page = _check_and_write_report(file, source, settings, settings.report_folder)
     if json:
         print_json(verdict.as_dict() | ({"page": str(page)} if page else {}))
     else:
@@ -262,8 +263,26 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
     return EXIT_STATUS_BY_VERDICT[worst_verdict]
 
 
-def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
-    """Imports a history into a new folder below `out`, checks it, and writes its report there."""
+@contextmanager
+def _make_rereadable(file: Path, settings: CheckSettings) -> Iterator[Path]:
+    """Yields the path itself or, since a pipe can be read only once, a temporary file of its name and content."""
+    from tempfile import TemporaryDirectory
+
+    if file.is_file() or file.is_dir():
+        yield file
+        return
+    with TemporaryDirectory() as folder:
+        spooled = Path(folder, file.name)
+        with _add_file_name_to_errors(file, settings), file.open("rb") as pipe, spooled.open("wb") as output:
+            shutil.copyfileobj(pipe, output)
+        yield spooled
+
+
+def _check_and_write_report(file: Path, source: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
+    """Imports a history into a new folder below `out`, checks it, and writes its report there.
+
+    The history is read from `source`, and messages name `file`.
+    """
     from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
     from splitbrain.harness.adapters.api import LINEARIZABLE, READ_AFTER_WRITE
     from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
@@ -271,17 +290,14 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
 
     with _add_file_name_to_errors(file, settings):
         # Parse the user's file to find out whether the parser skips any of it, because the verdict must mention that.
-        # The check itself cannot find out: it reads a converted copy, from which the skipped parts are already gone. A
-        # pipe is not parsed here, because it can be read only once and is needed to make the copy.
-        original: History | Verdict = History(())
-        if file.is_file() or file.is_dir():
-            original = read_history(
-                file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail, fields=settings.fields
-            )
+        # The check itself cannot find out: it reads a converted copy, from which the skipped parts are already gone.
+        original = read_history(
+            source, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail, fields=settings.fields
+        )
         if isinstance(original, Verdict):
             return _FileCheckResult(original)
         folder, copy = import_history(
-            file, out, settings.format, allow_torn_tail=settings.allow_torn_tail, fields=settings.fields
+            source, out, settings.format, allow_torn_tail=settings.allow_torn_tail, fields=settings.fields
         )
     checked_consistency = LINEARIZABLE
     try:
@@ -291,6 +307,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
             result = _check_and_print_warnings(file, settings)
         else:
             result = _check_converted_copy(copy, file, original, settings)
+            if original.has_only_completions and result.verdict.verdict == "valid":
+                with _add_file_name_to_errors(file, settings):
+                    result = result._replace(verdict=_confirm_with_original(result.verdict, source, settings))
             if (settings.store_consistency or "").replace(" ", "-") == READ_AFTER_WRITE:
                 checked_consistency = READ_AFTER_WRITE
     except UsageError:
@@ -308,6 +327,14 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     return result._replace(page=page)
 
 
+def _confirm_with_original(verdict: Verdict, source: Path, settings: CheckSettings) -> Verdict:
+    """The copy of a history with only completions has invocations, and so hides that its starts are a guess."""
+    original_verdict = _check_file_with_settings(source, replace(settings, witness=None))
+    if original_verdict.verdict == "unknown":
+        return verdict.downgrade_to_unknown(original_verdict.reason)
+    return verdict
+
+
 def _check_converted_copy(copy: Path, file: Path, original: History, settings: CheckSettings) -> _FileCheckResult:
     """Checks `copy`, which holds the history from the user's `file` in the format used for reports.
 
@@ -321,11 +348,6 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
         copy, replace(settings, format=copy.suffix[1:], fields=fields), original_file=file
     )
     with _add_file_name_to_errors(file, settings):
-        if original.has_only_completions and result.verdict.verdict == "valid":
-            # The copy has invocations that make all operations concurrent, and only the original shows that guess.
-            original_verdict = _check_file_with_settings(file, replace(settings, witness=None))
-            if original_verdict.verdict == "unknown":
-                result = result._replace(verdict=result.verdict.downgrade_to_unknown(original_verdict.reason))
         reject_unused_roles(result.verdict, settings.fields)
         report_data_lost_in_format_conversion(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options

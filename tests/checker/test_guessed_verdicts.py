@@ -1,6 +1,7 @@
 """Tests that a verdict which would rest on a guess becomes a question or unknown, and that no other verdict does."""
 
 import json
+import os
 
 import pytest
 
@@ -125,3 +126,12 @@ def test_function_that_never_succeeded_is_named(outcome, result, is_named):
     verdict = check(History.from_events(events), make_model("cas-register"))
     assert verdict.verdict == "valid"
     assert ("no cas succeeded, of 3 tried" in verdict.warnings) == is_named
+
+
+@pytest.mark.parametrize("result, status", [(1, UNKNOWN), (2, VALID)])
+def test_report_of_a_pipe_has_the_same_verdict(result, status, tmp_path):
+    read_fd, write_fd = os.pipe()
+    with open(read_fd, "rb"):
+        with open(write_fd, "w") as pipe:
+            pipe.writelines(f"{json.dumps(event)}\n" for event in [*WRITES, completion(2, "read", result)])
+        assert run_check([f"/dev/fd/{read_fd}", "--report", "--out", str(tmp_path)]) == status

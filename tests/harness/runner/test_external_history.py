@@ -102,7 +102,7 @@ def test_unreadable_history_leaves_no_folder(splitbrain: RunCli, tmp_path: Path)
         result = splitbrain("check", str(tmp_path / name), "--report", "--out", str(tmp_path / "results"))
         assert result.returncode == 2
         assert name in result.stderr
-    assert list((tmp_path / "results" / "checked").iterdir()) == []
+    assert list((tmp_path / "results").glob("checked/*")) == []
 
 
 def test_report_of_several_files_is_a_usage_error(splitbrain: RunCli, tmp_path: Path) -> None:
