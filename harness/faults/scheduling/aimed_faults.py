@@ -132,8 +132,7 @@ def build_scheduling_rules_for_chosen_nodes(
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]
-    fields: dict[str, Any] = msgspec.structs.asdict(get_fault_scheduling_rules(fault_type, ()))
-    fields |= {
+    fields: dict[str, Any] = msgspec.structs.asdict(get_fault_scheduling_rules(fault_type, ())) | {
         "variants": variants,
         "opening_variants": (),
         "long_run_variants": (),
