@@ -55,7 +55,7 @@ from splitbrain.harness.adapters.source_lines import (
 )
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology, generate_node_names
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.text_files import read_python_source, read_user_text
+from splitbrain.harness.util.text_files import read_user_text
 
 SHIPPED_FOLDERS = frozenset(Path(__file__).resolve().with_name(name) for name in ("builtin", "maelstrom", "stores"))
 ADAPTER_MODULE_NAME = "splitbrain_adapter"
@@ -283,7 +283,7 @@ def _import_adapter_file(path: Path, libraries: str, library_names: Iterable[str
         raise ImportError(f"{path.name} is not a Python file")
     module = importlib.util.module_from_spec(spec)
     sys.modules[ADAPTER_MODULE_NAME] = module
-    code = compile(read_python_source(path), module.__file__ or path, "exec", dont_inherit=True)
+    code = compile(read_user_text(path), module.__file__ or path, "exec", dont_inherit=True)
     exec(code, vars(module))  # noqa: S102 - Python's own loader rejects UTF-16.
     return module
 

@@ -101,6 +101,8 @@ def shrink_failing_run(
     target = Path(out) if out else _choose_shrunk_scenario_path(source.scenario_path)
     if not target.absolute().parent.is_dir():
         raise UsageError(f"--out {target}: there is no folder {target.absolute().parent}")
+    if target.is_dir():
+        raise UsageError(f"--out {target} is a folder, but a simulated run is shrunk into a file: name one")
     budget_seconds = budget_seconds or DEFAULT_SIMULATED_BUDGET_SECONDS
     result = shrink_simulated_run(source.scenario, budget_seconds, make_progress_reporter())
     target.write_bytes(encode_scenario(result.scenario))

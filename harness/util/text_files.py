@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import re
 from pathlib import Path
 from typing import TypeVar
@@ -45,14 +44,3 @@ def read_user_toml(path: Path, schema: type[T]) -> T:
         line = text.count("\n", 0, marker.start()) + 1
         raise UsageError(f"{path} has an unresolved merge conflict at line {line}: resolve it, and remove its markers")
     return msgspec.toml.decode(text, type=schema)
-
-
-def read_python_source(path: Path) -> str:
-    """Like `read_user_text`, but honors a declaration such as `# coding: latin-1`."""
-    try:
-        return read_user_text(path)
-    except UsageError as error:
-        try:
-            return importlib.util.decode_source(path.read_bytes())
-        except (SyntaxError, UnicodeDecodeError):
-            raise error from None

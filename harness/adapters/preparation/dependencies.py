@@ -29,7 +29,7 @@ from splitbrain.harness.bootstrap import extract_error_line, find_package_instal
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import rename_folder_unless_exists
-from splitbrain.harness.util.text_files import read_python_source
+from splitbrain.harness.util.text_files import read_user_text
 
 SCRIPT_BLOCK = re.compile(r"(?m)^# /// script$\s(?P<content>(?:^#(?:| .*)$\s)+)^# ///$")
 PROJECT_ROOT = Path(__file__).resolve().parents[3]
@@ -77,7 +77,7 @@ def read_library_versions(file: Path, folder: str) -> dict[str, str]:
 
 
 def _list_dependencies(file: Path) -> list[str]:
-    return [*list_protocol_libraries(file), *parse_dependencies(read_python_source(file), file.name)]
+    return [*list_protocol_libraries(file), *parse_dependencies(read_user_text(file), file.name)]
 
 
 def install_libraries(dependencies: list[str], needed_by: str, print_message: LogMessage) -> str:

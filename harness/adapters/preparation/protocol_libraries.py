@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
-from splitbrain.harness.util.text_files import read_python_source
+from splitbrain.harness.util.text_files import read_user_text
 
 PUBLIC_MODULE = "splitbrain.protocols"
 
@@ -32,7 +32,7 @@ def list_protocol_libraries(adapter_file: Path) -> list[str]:
 
 def _iter_imported_names(file: Path) -> Iterator[str]:
     try:
-        nodes = list(ast.walk(ast.parse(read_python_source(file))))
+        nodes = list(ast.walk(ast.parse(read_user_text(file, errors="replace"))))
     except (SyntaxError, ValueError):  # The loader reports these.
         return
     names = []

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import time
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
+
+import psutil
 
 from splitbrain.harness.clusters.resource_monitor import read_cpu_seconds
 from splitbrain.harness.driver.recorder import read_json_lines
@@ -52,7 +53,6 @@ class UsageMeter:
 
 def _read_proportional_bytes(pid: int) -> int:
     """Forked helpers share most of their resident memory."""
-    with suppress(OSError):
-        if match := re.search(rb"\nPss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_bytes()):
-            return int(match[1]) * 1024
+    with suppress(psutil.Error):
+        return psutil.Process(pid).memory_full_info().pss
     return resident_bytes(pid)

@@ -65,13 +65,6 @@ def test_another_encoding_is_explained(tmp_path, kind):
         FILES[kind][1](path)
 
 
-def test_an_adapter_may_declare_its_encoding(tmp_path):
-    path = tmp_path / "file.py"
-    path.write_text(f"# coding: latin-1\n{ADAPTER}", encoding="latin-1")
-    assert not dependencies.install_adapter_libraries(path, print)
-    assert FILES["adapter"][1](path).settings == {"first_start": "é"}
-
-
 @pytest.mark.parametrize(
     "text, message",
     [

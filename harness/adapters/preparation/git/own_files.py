@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path, PurePosixPath
 
 from splitbrain.harness.util.own_files import FALLBACK_PREFIX
+from splitbrain.harness.util.text_files import read_user_text
 
 RUN_FOLDER = re.compile(r"\d{8}T\d{6}\.\d{3}Z-.+")  # lies in RESULTS/NAME
 SERIES_FOLDER = re.compile(r".+-\d{8}T\d{6}(\.\d{6})?Z(-\d+)*")  # of a campaign or a comparison; lies in RESULTS
@@ -84,7 +85,7 @@ def _read_start(file: Path) -> bytes:
 def _is_list_of_known_failures(file: Path) -> bool:
     """For a list that the user has begun, and that therefore lacks our header."""
     try:
-        document = tomllib.loads(file.read_text(encoding="utf-8-sig"))
+        document = tomllib.loads(read_user_text(file, errors="replace"))
     except (OSError, ValueError):
         return False
     return document.keys() == {"failure"} and all("signature" in entry for entry in document["failure"])

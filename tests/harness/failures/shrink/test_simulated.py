@@ -332,4 +332,5 @@ def test_shrink_command_refuses_invalid_input(
     (run_folder / "scenario.json").write_bytes(encode_scenario(replace_scenario_fields(scenario, build="current")))
     assert "not as commit-on-quorum" in read_usage_error(str(run_folder))
     assert "there is no folder" in read_usage_error(str(failed_run), "--out", str(tmp_path / "no" / "where.json"))
+    assert "is a folder" in read_usage_error(str(failed_run), "--out", str(tmp_path))
     assert "--budget" in read_usage_error(str(failed_run), "--budget", "0")
