@@ -17,12 +17,12 @@ SAMPLE = ROOT / "results" / "sample"
 def test_report_and_counterexample_can_be_rendered_again_from_the_sample(tmp_path: Path) -> None:
     folder = shutil.copytree(SAMPLE, tmp_path / "sample")
     run = read_run(folder)
-    assert (run.metadata["outcome"], run.metadata["build"]["name"]) == ("violation", "bug:read-without-quorum")
+    assert (run.stored.outcome, run.stored.build.name) == ("violation", "bug:read-without-quorum")
     assert run.warnings == []
     assert [row.impossible for row in build_counterexample_table_rows(run)].count(True) == 1
     assert (folder / "report.png").read_bytes().startswith(b"\x89PNG")
     report = write_report(folder).read_text()
-    assert run.metadata["explanation"].split(",")[0] in report
+    assert run.stored.explanation.split(",")[0] in report
     stored_core = (SAMPLE / "counterexample" / "core.jsonl").read_bytes()
     assert write_counterexample(folder) is not None
     assert (folder / "counterexample" / "core.jsonl").read_bytes() == stored_core

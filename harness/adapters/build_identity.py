@@ -55,21 +55,3 @@ def identify_builtin_store(commit: str, *, dirty: bool, release: str = VERSION) 
     if commit:
         return BuildIdentity(commit=commit, dirty=dirty)
     return BuildIdentity(version=f"Splitbrain {release}" if release else "")
-
-
-def read_build_identity(metadata: Mapping[str, Any], *, of_other_build: bool = False) -> BuildIdentity:
-    """Takes the content of a run.json. A value of a wrong type counts as missing."""
-    key = "other_build_identity" if of_other_build else "build_identity"
-    try:
-        if (stored := msgspec.convert(metadata.get(key, {}), BuildIdentity)) or of_other_build:
-            return stored
-    except msgspec.ValidationError:
-        return BuildIdentity()
-    # Release 1.2 and earlier stored only the parts.
-    plan, facts, system = (
-        value if isinstance(value := metadata.get(key), dict) else {} for key in ("plan", "build", "system")
-    )
-    build, version = str(plan.get("build", "")), str(system.get("version") or "")
-    # They also named the empty image in which the host's own programs run, so only a chosen image is the store's.
-    image = str(system.get("image") or "") if build.startswith("image:") else ""
-    return identify_build(build, facts, image, version)

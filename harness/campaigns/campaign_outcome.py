@@ -361,8 +361,7 @@ def _read_example_faults(run_folder: str) -> _ExampleFaults:
     except (OSError, ValueError):
         return _ExampleFaults([])
     # A name such as `isolate-leader` would be misleading for a store without a leader, so it becomes `isolate`.
-    has_leader = run.metadata.get("plan", {}).get("led", True)
-    aliases = {} if has_leader else LEADERLESS_KIND_NAMES
+    aliases = {} if run.stored.plan.has_leader else LEADERLESS_KIND_NAMES
     active = sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
     return _ExampleFaults(
         active, " ".join(story.opening or story.events[:1]).removesuffix(".") if story and story.told_steps else ""

@@ -14,11 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
 from splitbrain.harness.campaigns.jobs import JobResult, format_failures
 from splitbrain.harness.campaigns.matrix import Cell, select_schedule_version
 from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.migrations.findings import upgrade_findings
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, JSON_READ_ERRORS, write_atomically
 
@@ -99,10 +99,12 @@ def _upgrade_legacy_job_result(result: JobResult) -> None:
     The structured details and the short label of each failure are derived from that message.
     """
     if result.record.outcome != Outcome.PASS:
-        result.record.findings = load_stored_findings(result.record)
+        result.record.findings = upgrade_findings(msgspec.to_builtins(result.record))
     for row in result.rows:
         if row.outcome == Outcome.VIOLATION and not row.signatures:
-            reasons = format_failures(select_failures(load_stored_findings(row)))
+            reasons = format_failures(
+                select_failures(upgrade_findings({"outcome": row.outcome, "reasons": row.reasons}))
+            )
             row.signatures = tuple(reasons)
             row.reasons = tuple(dict.fromkeys([*reasons.values(), *row.reasons]))
 

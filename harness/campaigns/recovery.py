@@ -8,10 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.analysis.role_faults import FaultsByRole
 from splitbrain.harness.campaigns.jobs import (
     JobKey,
     JobResult,
@@ -24,78 +21,19 @@ from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
-from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
-from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections, read_run
+from splitbrain.harness.reports.stored_run import StoredRun, try_read_stored_run
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.observer import observe_run
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log
-from splitbrain.harness.runner.run_result import RunResult, make_run_result
+from splitbrain.harness.runner.run_result import RunResult, restore_run_result
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
-
-
-class StoredRun(msgspec.Struct):
-    """The fields of run.json that campaigns need. `outcome` is empty if the run was never analyzed."""
-
-    plan: Plan
-    outcome: str = ""
-    reasons: list[str] = []
-    findings: list[Finding] = []
-    operations: dict[str, int] = {}
-    wall_seconds: float = 0.0
-    explanation: str | None = None
-    command: str = ""
-    faults_by_role: FaultsByRole = {}
-    caveats: list[str] = []
-    excused_crashes: list[ExcusedCrash] = []
-    symptoms: list[Finding] = []
-    observation: Observation | None = None
-    build_identity: BuildIdentity = BuildIdentity()
-    other_build_identity: BuildIdentity = BuildIdentity()
-
-    def to_run_result(self, folder: Path) -> RunResult:
-        return replace(
-            make_run_result(self.plan, Outcome(self.outcome), [], self.command),
-            run=str(folder),
-            reasons=self.reasons,
-            findings=self.findings,
-            operations=self.operations,
-            wall_seconds=self.wall_seconds,
-            load_seconds=self.plan.seconds,
-            explanation=self.explanation,
-            roles=self.plan.roles,
-            faults_by_role=self.faults_by_role,
-            caveats=self.caveats,
-            excused_crashes=self.excused_crashes,
-            symptoms=self.symptoms,
-            observation=self.observation,
-            build_identity=self.build_identity,
-            other_build_identity=self.other_build_identity,
-        )
-
-
-def read_stored_run(path: Path) -> StoredRun:
-    """Reads a run.json that this release or an earlier one has written.
-
-    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
-    """
-    stored = msgspec.json.decode(path.read_bytes(), type=StoredRun)
-    stored.findings = load_stored_findings(stored)
-    return stored
-
-
-def try_read_stored_run(path: Path) -> StoredRun | None:
-    try:
-        return read_stored_run(path)
-    except (OSError, msgspec.DecodeError, RecursionError):
-        return None
 
 
 def recover_runs_missing_from_journal(
@@ -114,7 +52,7 @@ def recover_runs_missing_from_journal(
     The jobs in `skip` are ignored. If `only` is given, all other jobs are ignored.
     """
     for path in sorted(folder.glob("*/run.json")):
-        stored = try_read_stored_run(path)
+        stored = try_read_stored_run(path.parent)
         if stored is None:
             continue
         key = stored.plan.job_key or _guess_job_key(cells, stored)
@@ -128,7 +66,7 @@ def recover_runs_missing_from_journal(
 def recover_killed_run(plan: Plan, since_unix_seconds: float, progress: ProgressReporter) -> RunResult | None:
     """Does the same for one run outside a campaign, whose folder lies among those of earlier commands."""
     for path in Path(plan.out, plan.name).absolute().glob(f"*-{plan.seed}/run.json"):
-        stored = try_read_stored_run(path)
+        stored = try_read_stored_run(path.parent)
         if stored and stored.plan.target_name == plan.target_name and path.stat().st_mtime >= since_unix_seconds:
             return _recover_result(path.parent, stored, progress)
     return None
@@ -136,8 +74,8 @@ def recover_killed_run(plan: Plan, since_unix_seconds: float, progress: Progress
 
 def _recover_result(folder: Path, stored: StoredRun, progress: ProgressReporter) -> RunResult | None:
     record: RunResult | None
-    if stored.outcome in list(Outcome) and stored.reasons:
-        record = stored.to_run_result(folder)
+    if stored.outcome and stored.reasons:
+        record = restore_run_result(str(folder), stored)
     else:
         record = _find_violation_in_partial_history(folder, stored, progress)
     if record is None or is_interrupted_without_failure(record) or can_retry(record):
@@ -183,17 +121,17 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     observation = None
     if stored.plan.cluster != "sim":
         observation, _ = observe_run(
-            folder, replace(log, ending=replace(log.ending, interrupted=True)), analysis, run.metadata
+            folder, replace(log, ending=replace(log.ending, interrupted=True)), analysis, stored
         )
     return replace(
-        stored,
+        restore_run_result(str(folder), stored),
         observation=observation,
         outcome=analysis.outcome,
         explanation=analysis.explanation,
         findings=findings,
         symptoms=analysis.symptoms,
         reasons=format_findings_as_lines(findings),
-    ).to_run_result(folder)
+    )
 
 
 def _rebuild_run_log(run: RunFiles, plan: Plan) -> RunLog:

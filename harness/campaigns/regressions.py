@@ -14,7 +14,6 @@ from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.history.nights import read_nights
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
-from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.spec import CHAOS
@@ -22,6 +21,7 @@ from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
@@ -128,7 +128,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     `file`.
     """
     try:
-        stored = read_stored_run(run / "run.json")
+        stored = read_stored_run(run)
     except msgspec.DecodeError as error:
         raise UsageError(f"{run} cannot be kept: {error}") from error
     if stored.outcome != Outcome.VIOLATION:
@@ -141,8 +141,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
         matrix := _convert_command_to_matrix(hide_secrets_in_arguments(shlex.split(stored.command)))
     ):
         if stored.plan.faults and CHAOS not in stored.plan.faults:
-            plan = msgspec.json.decode((run / "run.json").read_bytes())["plan"]
-            matrix["schedule_version"] = plan.get("schedule_version", 1)  # Releases up to 1.2 have stored none.
+            matrix["schedule_version"] = stored.plan.schedule_version
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
         return _RegressionEntry("matrix", matrix, " ".join(compute_violation_signatures(stored.findings)))

@@ -26,13 +26,13 @@ from splitbrain.harness.campaigns.history.nights import read_night
 from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.output.failure_pages import list_example_runs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
-from splitbrain.harness.campaigns.recovery import try_read_stored_run
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.clusters.output_masking import mask_folder
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT
+from splitbrain.harness.reports.stored_run import try_read_stored_run
 from splitbrain.harness.run_dir import MIN_FREE_BYTES
 from splitbrain.harness.run_pruning import delete_node_files, prune_node_files
 from splitbrain.harness.util.files import lock_folder
@@ -91,7 +91,7 @@ def mask_unfinished_runs(night: Path) -> None:
 
 
 def _list_unfinished_runs(night: Path) -> list[Path]:
-    stored = {folder: try_read_stored_run(folder / "run.json") for folder in _list_run_folders(night)}
+    stored = {folder: try_read_stored_run(folder) for folder in _list_run_folders(night)}
     return [folder for folder, run in stored.items() if not run or not run.outcome]
 
 
@@ -188,7 +188,7 @@ def _inspect_run_folder(folder: Path, known: Sequence[KnownFailure], *, may_be_p
         size_bytes = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
     except (OSError, ValueError):
         return None
-    stored, signature = try_read_stored_run(folder / "run.json"), None
+    stored, signature = try_read_stored_run(folder), None
     if stored is None or not stored.outcome:
         return _DeletableRun(folder, started, size_bytes, signature, is_finished=False, may_be_pruned=may_be_pruned)
     failures = select_failures(stored.findings)

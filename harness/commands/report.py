@@ -7,7 +7,6 @@ import os
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 import typer
 
 from splitbrain.harness.commands.terminal_output import (
@@ -23,6 +22,7 @@ from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.runner.reanalysis import reanalyze_run
@@ -60,11 +60,10 @@ def regenerate_run_report(
             f"the history of {folder.name} was deleted: its report.html stays as it is, since a new one would show less"
         )
     try:
-        metadata = msgspec.json.decode((folder / "run.json").read_bytes(), type=dict[str, object])
+        outcome = read_stored_run(folder).outcome or Outcome.INCONCLUSIVE
         write_csv_and_parquet_tables(folder)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged, so no report can be written: {error}") from error
-    outcome = metadata.get("outcome", Outcome.INCONCLUSIVE)
     if outcome == Outcome.VIOLATION:
         write_counterexample(folder)
     page = write_report(folder)
@@ -84,11 +83,11 @@ def _print_reanalysis(folder: Path, trusted: list[Path], *, as_json: bool) -> st
         result = reanalyze_run(folder, print_notice, trusted)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error
-    verdict, differences = result.current.metadata, result.list_differences()
-    outcome, stored_outcome = str(verdict["outcome"]), result.stored.metadata.get("outcome")
+    verdict, differences = result.current.stored, result.list_differences()
+    outcome, stored_outcome = str(verdict.outcome), result.original.stored.outcome
     if as_json:
         keys = "outcome", "findings", "symptoms", "excused_crashes", "lowered", "skipped_checks", "caveats"
-        current = {key: verdict[key] for key in keys}
+        current = {key: getattr(verdict, key) for key in keys}
         comparison = {"stored_outcome": stored_outcome, "differences": differences, "gaps": result.gaps}
         print_json({"run": str(folder), **current, **comparison})
         return outcome

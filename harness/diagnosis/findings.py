@@ -6,8 +6,7 @@ So nothing can cancel a violation.
 Code must compare findings by their structured fields, and never by the text in `evidence`. Messages can then be
 reworded without affecting how failures are grouped or matched against known failures.
 
-`harness/reports/text/findings.py` turns findings into messages for the user. `legacy_results.py` converts the results
-of old releases, which stored only messages.
+`harness/reports/text/findings.py` turns findings into messages for the user.
 """
 
 from __future__ import annotations

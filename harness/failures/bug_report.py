@@ -82,9 +82,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     if scenario.plan.tested_build.startswith("git:"):
         # The generated regression test must run against the current checkout. If the test were pinned to the failing
         # revision, it would keep failing after the bug is fixed.
-        revision = (run.metadata.get("other_build" if scenario.plan.tests_other_build else "build") or {}).get(
-            "revision"
-        )
+        revision = run.stored.tested_build.revision
         build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.tested_build}"
         scenario = replace_scenario_fields(scenario, plan=scenario.plan.replace_tested_build(DEFAULT_BUILD))
     plan = scenario.plan
@@ -167,7 +165,8 @@ def _build_issue_sections(run: RunFiles, scenario: Scenario, instructions: str) 
     yield "When", escape_markdown_prose(f"{_describe_setup(scenario)}. {_describe_failure_rate(scenario)}")
     if explanations := dict.fromkeys(explain_fault(fault.family, fault.kind) for fault in scenario.faults):
         yield "Faults", escape_markdown("; ".join(explanations))
-    if plan.skip_adapter_check and not (run.metadata.get("trial") or {}).get("skipped"):  # Else the run says so.
+    check = run.stored.adapter_check
+    if plan.skip_adapter_check and not (check and check.skipped):  # Else the run says so.
         yield "Caution", ADAPTER_CHECK_SKIPPED_WARNING
     yield "Repeat", instructions
     store = describe_store_version(plan.target_name, run)

@@ -14,11 +14,10 @@ import shlex
 import warnings
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.pass_criteria import STORED_PLACES_CRITERION, PassCriterion
+from splitbrain.harness.analysis.pass_criteria import STORED_PLACES_CRITERION
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS
@@ -30,9 +29,9 @@ from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
 from splitbrain.harness.failures.replay_scenario_loader import (
     UNKNOWN_VERSION,
     ReplaySource,
-    decode_json_file,
     load_run_or_scenario_to_replay,
     read_recorded_code_versions,
+    read_run_to_replay,
 )
 from splitbrain.harness.failures.same_failure import (
     find_expected_failure,
@@ -150,7 +149,7 @@ def replay_in_simulator(
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
     result = run_scenario(scenario, progress, argv, command)
-    current_versions = read_recorded_code_versions(decode_json_file(Path(result.run) / "run.json", dict[str, Any]))
+    current_versions = read_recorded_code_versions(read_run_to_replay(Path(result.run)))
     differences = [
         f"{name} {version} then, {current_versions[name]} now"
         for name, version in source.trace_dependencies.items()
@@ -373,8 +372,7 @@ def _raise_if_places_were_missed(results: list[RunResult]) -> None:
     __tracebackhide__ = True
     observed = "none"
     for result in results:
-        stored = decode_json_file(Path(result.run, "run.json"), dict[str, Any])["floors"]
-        for criterion in msgspec.convert(stored, list[PassCriterion]):
+        for criterion in read_run_to_replay(Path(result.run)).criteria:
             if criterion.name == STORED_PLACES_CRITERION:
                 if criterion.met:
                     return

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.plan import Plan, hide_plan_secrets
+from splitbrain.harness.config.plan import hide_plan_secrets
 from splitbrain.harness.diagnosis.failure import identify
-from splitbrain.harness.diagnosis.findings import FailedCheck
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.same_failure import find_violation_to_reproduce
@@ -23,9 +22,11 @@ from splitbrain.harness.failures.scripted_faults import (
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
+from splitbrain.harness.reports.stored_run import RUN_FILE, StoredRun, read_stored_run
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.text_files import read_user_text
 from splitbrain.workloads.scripted_load import extract_operations_to_replay
 
@@ -72,11 +73,15 @@ def load_run_or_scenario_to_replay(results_folder: Path, name_or_path: str) -> R
 
 
 def _read_signature(run_folder: Path) -> str:
-    try:
-        violation = find_violation_to_reproduce(decode_json_file(run_folder / "run.json", dict[str, Any]))
-    except msgspec.DecodeError as error:
-        raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
+    violation = find_violation_to_reproduce(read_run_to_replay(run_folder))
     return identify(violation).signature if violation else ""
+
+
+def read_run_to_replay(folder: Path) -> StoredRun:
+    try:
+        return read_stored_run(folder)
+    except JSON_READ_ERRORS as error:
+        raise UsageError(f"{folder / RUN_FILE} cannot be replayed: {error}") from error
 
 
 def _load_source(results_folder: Path, name_or_path: str) -> ReplaySource:
@@ -85,16 +90,15 @@ def _load_source(results_folder: Path, name_or_path: str) -> ReplaySource:
         scenario = msgspec.structs.replace(scenario, plan=rebase_plan_paths(scenario.plan, file.parent, Path()))
         return ReplaySource(file, validate_scenario(scenario, name_or_path))
     folder = find_run_folder(results_folder, name_or_path)
-    metadata = decode_json_file(folder / "run.json", dict[str, Any])
+    stored = read_run_to_replay(folder)
     scenario_path = folder / SCENARIO_FILE
     if scenario_path.is_file():
         scenario = validate_scenario(decode_json_file(scenario_path, Scenario), str(scenario_path))
-        trace_hash = metadata.get("trace_hash") or ""
-        source = ReplaySource(scenario_path, scenario, trace_hash, read_recorded_code_versions(metadata))
-    elif metadata.get("cluster") == "sim":
+        source = ReplaySource(scenario_path, scenario, stored.trace_hash or "", read_recorded_code_versions(stored))
+    elif stored.cluster == "sim":
         raise UsageError(f"{folder} has no {SCENARIO_FILE}, so it cannot be repeated")
     else:
-        source = ReplaySource(scenario_path, _rebuild_scenario_from_run(folder, metadata))
+        source = ReplaySource(scenario_path, _rebuild_scenario_from_run(folder, stored))
     if has_scripted_faults(source.scenario):
         return msgspec.structs.replace(
             source, scenario=adapt_scripted_faults_for_replay(source.scenario, _read_reached_faults(folder))
@@ -130,19 +134,18 @@ def _read_reached_faults(run_folder: Path) -> set[str]:
     return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
 
 
-def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Scenario:
+def _rebuild_scenario_from_run(run_folder: Path, stored: StoredRun) -> Scenario:
     """Rebuilds the scenario of a run on real nodes from the run's files.
 
     Raises `UsageError` if schedule.json is missing, or if one of the files is invalid.
     """
+    plan = msgspec.structs.replace(stored.plan, job_key=None)
     try:
-        plan = msgspec.structs.replace(msgspec.convert(metadata["plan"], Plan), job_key=None)
-        failure = msgspec.convert(metadata.get("failure"), FailedCheck | None)
         history = read_json_lines(run_folder / "history.jsonl")
-    except (KeyError, msgspec.DecodeError) as error:
+    except msgspec.DecodeError as error:
         raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
     faults = decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
-    scenario = Scenario(plan, Conditions(), faults, extract_operations_to_replay(history), failure=failure)
+    scenario = Scenario(plan, Conditions(), faults, extract_operations_to_replay(history), failure=stored.failure)
     validate_scenario(scenario, str(run_folder))
     # The run's files do not store the nodes' Raft settings. Generate them again from the run's options and seed
     # (`plan`), which always gives the same values.
@@ -152,16 +155,15 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     )
 
 
-def read_recorded_code_versions(metadata: dict[str, Any]) -> dict[str, str]:
+def read_recorded_code_versions(stored: StoredRun) -> dict[str, str]:
     """Returns the versions of Python, the node and the simulator, and the machine type, from a run.json.
 
     A replay is certain to be identical to the original run only if all of them are the same.
     """
-    host = metadata.get("host") or {}
-    python_version = str(host.get("python", UNKNOWN_VERSION))
-    return {
-        "Python": ".".join(python_version.split(".")[:2]),
-        "machine": str(host.get("machine", UNKNOWN_VERSION)),
-        "node": str((metadata.get("build") or {}).get("digest", UNKNOWN_VERSION)),
-        "simulator": str(metadata.get("simulator", UNKNOWN_VERSION)),
+    versions = {
+        "Python": ".".join(stored.host.python.split(".")[:2]),
+        "machine": stored.host.machine,
+        "node": str(stored.build.digest),
+        "simulator": stored.simulator,
     }
+    return {name: version or UNKNOWN_VERSION for name, version in versions.items()}

@@ -7,25 +7,22 @@ undecided read, but not the reverse.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.stored_run import StoredRun
 
 
-def find_violation_to_reproduce(metadata: dict[str, Any]) -> Finding | None:
-    """Takes a run.json. Earlier releases did not examine a stopped run, whose stale read may be a loss."""
-    violation = find_primary_violation(load_stored_findings(metadata))
-    is_unexamined = (metadata.get("plan") or {}).get("stop_at_violation") and "examination" not in metadata
-    if violation and violation.rule == rules.STALE and is_unexamined:
+def find_violation_to_reproduce(stored: StoredRun) -> Finding | None:
+    violation = find_primary_violation(stored.findings)
+    if violation and violation.rule == rules.STALE and stored.is_unexamined:
         return replace(violation, rule=rules.STALE_OR_LOST, part="")
     return violation
 

@@ -18,7 +18,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import MIN_RUN_SECONDS, parse_cluster_type
 from splitbrain.harness.config.store_defaults import apply_adapter_node_roles_to_plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
+from splitbrain.harness.failures.replay_scenario_loader import read_run_to_replay
 from splitbrain.harness.failures.scenario_validation import DAY_SECONDS, validate_scenario
 from splitbrain.harness.failures.scripted_faults import extra_run_time_for_slow_faults_ns
 from splitbrain.harness.faults.catalog import REPLACEABLE_TYPES
@@ -32,12 +32,6 @@ from splitbrain.harness.util.units import SECOND
 # If a scheduled fault would start too late in the run, the error message suggests a longer run: the start time of the
 # last fault plus this margin.
 SUGGESTED_SECONDS_AFTER_LAST_FAULT = 4
-
-
-class _StoredPlan(msgspec.Struct, frozen=True):
-    """Decodes only the plan from run.json."""
-
-    plan: Plan = Plan()
 
 
 class NamedFaultEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -99,8 +93,7 @@ def _make_room_for_delays(plan: Plan, last_start_ns: int) -> Plan:
 
 def _read_run_of_schedule(file: Path) -> Plan | None:
     """Returns the plan of the run in whose folder the schedule lies, if any."""
-    run_file = file.with_name("run.json")
-    return decode_json_file(run_file, _StoredPlan).plan if run_file.is_file() else None
+    return read_run_to_replay(file.parent).plan if file.with_name("run.json").is_file() else None
 
 
 def _adopt_size_of_run(plan: Plan, earlier: Plan, given_options: Collection[str]) -> Plan:

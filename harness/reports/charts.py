@@ -13,7 +13,6 @@ from importlib.metadata import version
 from random import Random
 from typing import Any, NamedTuple
 
-import msgspec
 import vl_convert
 
 from splitbrain.harness.cache_directory import cache_folder
@@ -65,7 +64,7 @@ def load_vega_bundle() -> str:
 
 def build_charts(run: RunFiles) -> dict[str, Any]:
     """Returns the Vega-Lite specifications by name. Those of rate and latency need a completed operation."""
-    overrun = msgspec.convert(run.metadata.get("overrun"), Overrun | None)
+    overrun = run.stored.overrun
     growth = {"growth": _combine_layers(_build_growth_layer(overrun))} if overrun else {}
     completed = [operation for operation in run.operations if operation.end_ns is not None]
     if not completed:

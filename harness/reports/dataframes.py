@@ -13,6 +13,7 @@ import pandas as pd
 
 from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.stored_run import read_run_json
 from splitbrain.harness.reports.tables import build_operations_table, build_typed_table
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
@@ -36,6 +37,7 @@ class Run:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self._files = read_run(folder)
+        self._facts = read_run_json(folder)
 
     def __repr__(self) -> str:
         return f"<Run {self.folder.name}: {self.outcome}>"
@@ -43,12 +45,12 @@ class Run:
     @property
     def outcome(self) -> str:
         """Returns "pass", "violation", "inconclusive" or "infrastructure", or "" if the run was never analyzed."""
-        return str(self.facts.get("outcome") or "")
+        return str(self._files.stored.outcome or "")
 
     @property
     def facts(self) -> dict[str, Any]:
         """Returns the contents of run.json."""
-        return self._files.metadata
+        return self._facts
 
     @cached_property
     def operations(self) -> pd.DataFrame:

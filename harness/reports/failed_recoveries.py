@@ -20,7 +20,7 @@ from splitbrain.harness.util.text import join_with_and
 
 
 def withdraw_failed_recoveries(run: RunFiles) -> RunFiles:
-    if run.metadata.get("outcome") == Outcome.PASS:  # All nodes were seen to be up in the end.
+    if run.stored.outcome == Outcome.PASS:  # All nodes were seen to be up in the end.
         return run
     last_success_ns = {operation.node: operation.start_ns for operation in run.operations if operation.type == "ok"}
     restarts = [step for step in list_fault_steps(run) if step.takes_nodes_down]

@@ -47,9 +47,8 @@ def describe_violation(run: RunFiles, overview: Overview) -> Iterator[str]:
 
 
 def describe_store_version(name: str, run: RunFiles) -> str:
-    entries = (run.metadata.get(key) for key in ("system", "build"))
-    metadata = {key: value for entry in entries if isinstance(entry, dict) for key, value in entry.items()}
-    version = " ".join(str(metadata[key]) for key in ("version", "revision") if metadata.get(key))
+    build = run.stored.build
+    version = " ".join(str(part) for part in (build.version or run.stored.system.version, build.revision) if part)
     return version if version.lower().startswith(f"{name.lower()} ") else f"{name} {version}".rstrip()
 
 

@@ -79,7 +79,7 @@ def _describe_longest_gap(run: RunFiles, write_gaps: pd.DataFrame) -> str:
     text = f": from {start_seconds:.1f} s on"
     # For the built-in store, the outage is also expressed as a multiple of the Raft election timeout. The election
     # timeouts of other stores are not known.
-    if run.stored_plan.get("system", BUILTIN) == BUILTIN and not run.imported_from:
+    if run.stored.plan.system == BUILTIN and not run.stored.imported_from:
         text += f", {float(longest['seconds'].iloc[0]) / ELECTION_TIMEOUT_SECONDS:.1f} election timeouts"
     window_ns = start_seconds * SECOND, (start_seconds + MAX_FAULT_DELAY_SECONDS) * SECOND
     if active_faults := [fault for fault in run.faults if fault.overlaps_interval(*window_ns)]:

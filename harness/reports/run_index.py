@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -20,12 +20,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from splitbrain.harness.adapters.build_identity import read_build_identity
-from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, select_failures
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.stored_run import StoredRun, read_stored_run
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS, format_root_cause
 from splitbrain.harness.run_dir import CAMPAIGN_SUMMARY_FILE
@@ -42,7 +40,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
 # The version of the cached rows. Increase it whenever you change how a row is computed from run.json.
-CACHE_VERSION = 4
+CACHE_VERSION = 5
 # The page has this many of the newest runs that passed, and as many of the others. A browser stalls on many more.
 MAX_LISTED_RUNS = 1_000
 UNFINISHED = "unfinished"
@@ -59,9 +57,6 @@ FILTER_FIELDS = {
 }
 """This maps the label of each filter on the page to the field of `RunIndexRow` that the filter tests."""
 FOLDER_TIME_FORMAT = "%Y%m%dT%H%M%S.%fZ"
-
-Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-T = TypeVar("T")
 
 
 class RunIndexRow(msgspec.Struct, frozen=True, gc=False):
@@ -161,7 +156,7 @@ class RunIndex:
             return None
         if cached_row and (cached_row.metadata_mtime_ns, cached_row.folder_mtime_ns) == mtimes_ns:
             return cached_row
-        return _CachedRow(*mtimes_ns, _read_index_row(Path(metadata_path), self.results))
+        return _CachedRow(*mtimes_ns, _read_index_row(Path(run_folder), self.results))
 
 
 def write_run_index_page(results: Path) -> Path:
@@ -297,71 +292,43 @@ def _write_index_cache(path: Path, cache: dict[str, _CachedGroup]) -> None:
         temporary_path.replace(path)
 
 
-def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
+def _read_index_row(folder: Path, results: Path) -> RunIndexRow | None:
     """Builds a row from a run.json, or returns None if the file is gone. A value of a wrong type counts as missing."""
     try:
-        metadata = msgspec.json.decode(metadata_path.read_bytes(), type=dict[str, Any])
+        stored = read_stored_run(folder, skips_damage=True)
+        build = stored.plan.builds_name if stored.plan.tests_other_build else stored.build_name
+        problem = f"it is still running, or stopped in the phase {stored.phase!r}"
     except OSError:
         return None
     except JSON_DECODE_ERRORS as error:
-        # Splitbrain writes run.json atomically, so the file cannot be half written. Another program must have corrupted
-        # it.
-        metadata = {"reasons": [f"its run.json is damaged: {error}"]}
-    folder = metadata_path.parent
-    outcome = metadata.get("outcome")
-    counts = _convert_or_default(metadata.get("operations"), dict[str, Int64], {})
-    reasons = _convert_or_default(metadata.get("reasons"), list[str], [])
-    if not reasons:
-        reasons = [f"it is still running, or stopped in the phase {metadata.get('phase', '?')!r}"]
-    findings = load_stored_findings({**metadata, "reasons": reasons})
-    report_path, upgrade = folder / "report.html", _name_tested_upgrade(metadata)
-    identity = read_build_identity(metadata, of_other_build=bool(upgrade))
+        stored, build, problem = StoredRun(), "", f"its run.json is damaged: {error}"
+    findings = stored.findings or [Finding(Outcome.INCONCLUSIVE, Check.MESSAGE_ONLY, evidence=problem)]
+    report_path, identity = folder / "report.html", stored.identify_tested_build(stored.plan)
     return RunIndexRow(
-        outcome=str(outcome) if outcome in tuple(Outcome) else UNFINISHED,
+        outcome=str(stored.outcome or UNFINISHED),
         campaign=format_path_as_valid_unicode(folder.parent.name),
         name=format_path_as_valid_unicode(folder.name),
         started=format_start_time(folder.name),
-        build=upgrade or _read_build_name(metadata),
-        cluster=str(metadata.get("cluster", "")),
-        workloads=", ".join(_convert_or_default(metadata.get("workload"), list[str], [])),
-        faults=", ".join(_convert_or_default(metadata.get("faults"), list[str], [])) or "none",
-        seed=_convert_or_default(metadata.get("seed"), Int64, 0),
-        ok=counts.get("ok", 0),
-        fail=counts.get("fail", 0),
-        info=counts.get("info", 0),
-        wall_seconds=_convert_or_default(metadata.get("wall_seconds"), float, 0.0),
+        build=build,
+        cluster=stored.cluster,
+        workloads=", ".join(stored.workload),
+        faults=", ".join(stored.faults) or "none",
+        seed=_fit_into_column(stored.seed),
+        ok=_fit_into_column(stored.operations.get("ok", 0)),
+        fail=_fit_into_column(stored.operations.get("fail", 0)),
+        info=_fit_into_column(stored.operations.get("info", 0)),
+        wall_seconds=stored.wall_seconds,
         reason=format_root_cause(findings),
         kind=" and ".join(compute_violation_signatures(findings)),
         signature=next(iter(select_failures(findings)), ""),
         build_id=identity.label,
         commit=identity.commit,
         dirty=identity.dirty,
-        command=str(metadata.get("command", "")),
+        command=stored.command,
         run=format_path_as_valid_unicode(folder.relative_to(results)),
         link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",
     )
 
 
-def _name_tested_upgrade(metadata: dict[str, Any]) -> str:
-    """Returns "" unless the run's other build is the one under test."""
-    if not _convert_or_default(metadata.get("plan"), dict[str, Any], {}).get("tests_other_build"):
-        return ""
-    return _convert_or_default(metadata["plan"], Plan, Plan()).builds_name
-
-
-def _read_build_name(metadata: dict[str, Any]) -> str:
-    """Returns which variant of the store a run tested, as chosen with `--build`.
-
-    A run that ended early may not have recorded the variant that it tested. The planned variant is then returned.
-    """
-    build = metadata.get("build")
-    tested_name = build.get("name") if isinstance(build, dict) else build
-    planned_name = _convert_or_default(metadata.get("plan"), dict[str, Any], {}).get("build")
-    return str(tested_name or planned_name or "")
-
-
-def _convert_or_default(value: Any, expected_type: type[T], default: T) -> T:
-    try:
-        return msgspec.convert(value, expected_type)
-    except msgspec.ValidationError:
-        return default
+def _fit_into_column(number: int) -> int:
+    return number if -(2**63) <= number < 2**63 else 0

@@ -8,28 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
 from splitbrain.harness.adapters.clients.responders import RESPONDERS_FILE, Responder
-from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
-from splitbrain.harness.analysis.role_faults import FaultsByRole
-from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
-from splitbrain.harness.diagnosis.lowered import Lowered, SkippedCheck
-from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.process.clock import describe_wall_clock_shift
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
-from splitbrain.harness.nodes.assertions.records import PropertyStates
+from splitbrain.harness.migrations.runs import upgrade_cluster_event
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.record.client_errors import ClientError
 from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
 from splitbrain.harness.reports.coverage.properties import PropertyCoverage, summarize_properties
 from splitbrain.harness.reports.records import BrokenInvariantAt, NodeInterval, RecordedEvent, RecordedOperation
-from splitbrain.harness.search.fault_coverage import SearchCoverage
+from splitbrain.harness.reports.stored_run import RUN_FILE_VERSION, StoredRun, read_stored_run
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
@@ -41,46 +35,11 @@ RAFT_PROPERTIES_CHECK = "promises"
 DISK_COMPARISON_CHECK = "disks"
 
 
-class _PlanSchema(msgspec.Struct):
-    """The expected types of the run's settings in run.json. Only the settings that reports need are listed."""
-
-    build: str | None = None
-    nodes: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 0
-    seconds: float | None = None
-    check_seconds: float = 0.0
-    workloads: list[str] = []
-    roles: list[RoleLayout] = []
-
-
-class _MetadataSchema(msgspec.Struct):
-    """The expected types of the fields in run.json, for validation. Every field is optional."""
-
-    plan: _PlanSchema | None = None
-    build: dict[str, Any] | str | None = None
-    outcome: str | None = None
-    reasons: list[str] | None = None
-    explanation: str | None = None
-    workload: list[str] | None = None
-    faults: list[str] | None = None
-    operations: dict[str, int] | None = None
-    floors: list[dict[str, Any]] | None = None
-    extended_seconds: float = 0.0
-    client_errors: list[ClientError] = []
-    crash_points: list[PointSummary] = []
-    coverage: SearchCoverage | None = None
-    properties: PropertyStates = {}
-    faults_by_role: FaultsByRole = {}
-    caveats: list[str] = []
-    excused_crashes: list[ExcusedCrash] = []
-    lowered: list[Lowered] = []
-    skipped_checks: list[SkippedCheck] = []
-
-
 class RunFiles(msgspec.Struct):
-    """The contents of a run's folder. `metadata` is run.json, and `checks` are the verdicts in checks/."""
+    """The contents of a run's folder. `stored` is run.json, and `checks` are the verdicts in checks/."""
 
     folder: Path
-    metadata: dict[str, Any]
+    stored: StoredRun
     events: list[RecordedEvent]
     operations: list[RecordedOperation]
     faults: list[RecordedFault]
@@ -94,46 +53,19 @@ class RunFiles(msgspec.Struct):
 
     @property
     def findings(self) -> list[Finding]:
-        return load_stored_findings(self.metadata)
-
-    @property
-    def excused_crashes(self) -> list[ExcusedCrash]:
-        return msgspec.convert(self.metadata.get("excused_crashes") or [], list[ExcusedCrash])
-
-    @property
-    def lowered(self) -> list[Lowered]:
-        return msgspec.convert(self.metadata.get("lowered") or [], list[Lowered])
-
-    @property
-    def skipped_checks(self) -> list[SkippedCheck]:
-        return msgspec.convert(self.metadata.get("skipped_checks") or [], list[SkippedCheck])
-
-    @property
-    def symptoms(self) -> list[Finding]:
-        return msgspec.convert(self.metadata.get("symptoms") or [], list[Finding])
-
-    @property
-    def stored_plan(self) -> dict[str, Any]:
-        """Returns the run's settings as run.json stores them."""
-        return self.metadata.get("plan") or {}
+        return self.stored.findings
 
     @property
     def coverage(self) -> CoverageMap | None:
         """Returns which faults have been tried on the store, in this run or earlier, or None if not recorded."""
-        metadata = msgspec.convert(self.metadata, _MetadataSchema)
-        if metadata.coverage:
-            return build_fault_coverage_grid(metadata.coverage, metadata.crash_points)
+        if self.stored.coverage:
+            return build_fault_coverage_grid(self.stored.coverage, self.stored.crash_points)
         return None
 
     @property
     def property_coverage(self) -> PropertyCoverage | None:
         """In a search, the earlier runs count too."""
-        metadata = msgspec.convert(self.metadata, _MetadataSchema)
-        return summarize_properties([metadata.coverage.properties if metadata.coverage else metadata.properties])
-
-    @property
-    def client_errors(self) -> list[ClientError]:
-        return msgspec.convert(self.metadata.get("client_errors", []), list[ClientError])
+        return summarize_properties([self.stored.properties_so_far])
 
     @property
     def end_ns(self) -> int:
@@ -148,7 +80,7 @@ class RunFiles(msgspec.Struct):
     @property
     def roles(self) -> list[RoleLayout]:
         """Returns the kinds of node in the store, such as "app" and "db", or [] if the adapter declares none."""
-        return msgspec.convert(self.stored_plan.get("roles", []), list[RoleLayout])
+        return list(self.stored.plan.roles)
 
     @property
     def role_by_node(self) -> dict[str, str]:
@@ -163,14 +95,9 @@ class RunFiles(msgspec.Struct):
         """Returns the ids of all nodes, sorted first by kind of node (role) and then by node number."""
         if role_by_node := self.role_by_node:
             return list(role_by_node)
-        node_ids = {f"n{index + 1}" for index in range(self.stored_plan.get("nodes") or 0)}
+        node_ids = {f"n{index + 1}" for index in range(0 if self.stored.imported_from else self.stored.plan.nodes)}
         node_ids |= {str(event["node"]) for event in self.cluster_events if event.get("node")}
         return sorted(node_ids, key=lambda node: (len(node), node))
-
-    @property
-    def imported_from(self) -> str:
-        """Returns the file from which the history was imported, or "" if Splitbrain recorded the history itself."""
-        return str(self.metadata.get("history_of") or "")
 
     @property
     def has_raft_events(self) -> bool:
@@ -232,7 +159,7 @@ class RunFiles(msgspec.Struct):
         - The checker rejected the client history. Reports then show the checker's counterexample instead.
         - No recorded event gives the time of the failure.
         """
-        if self.metadata.get("outcome") != Outcome.VIOLATION or self.invalid_verdict is not None:
+        if self.stored.outcome != Outcome.VIOLATION or self.invalid_verdict is not None:
             return None
         violations = [finding for finding in self.findings if finding.outcome == Outcome.VIOLATION]
         crashed_nodes = {finding.node for finding in violations if finding.check == Check.EXIT}
@@ -251,18 +178,13 @@ def read_run(folder: Path) -> RunFiles:
         FileNotFoundError: The folder has no run.json.
         msgspec.DecodeError: run.json is corrupt. Splitbrain writes that file atomically, so another program changed it.
     """
-    content = (folder / "run.json").read_bytes()
-    # Decode run.json twice. The first pass uses the schema, and only checks the types. Its result is discarded, because
-    # it lacks all fields that are not in the schema. The second pass returns everything as a plain dict.
-    msgspec.json.decode(content, type=_MetadataSchema)
-    metadata = msgspec.json.decode(content, type=dict[str, Any])
     warnings: list[str] = []
-    run = assemble_run(folder, metadata, _read_check_results(folder / "checks", warnings))
+    run = assemble_run(folder, read_stored_run(folder), _read_check_results(folder / "checks", warnings))
     run.warnings += warnings
     return run
 
 
-def assemble_run(folder: Path, metadata: dict[str, Any], check_results: dict[str, dict[str, Any]]) -> RunFiles:
+def assemble_run(folder: Path, stored: StoredRun, check_results: dict[str, dict[str, Any]]) -> RunFiles:
     """Reads only the recordings: the history, the faults and the timeline."""
     warnings: list[str] = []
     events = _read_jsonl_with_warnings(folder / "history.jsonl", RecordedEvent, warnings)
@@ -270,10 +192,12 @@ def assemble_run(folder: Path, metadata: dict[str, Any], check_results: dict[str
     checks = [_complete_verdict(name, result) for name, result in sorted(check_results.items())]
     faults = _group_phases_by_fault(_read_jsonl_with_warnings(folder / "faults.jsonl", dict[str, Any], warnings))
     cluster_events = _read_jsonl_with_warnings(folder / "cluster.jsonl", dict[str, Any], warnings)
+    if stored.version < RUN_FILE_VERSION:
+        cluster_events = list(map(upgrade_cluster_event, cluster_events))
     property_checks = [check for check in checks if check["workload"] == RAFT_PROPERTIES_CHECK]
     return RunFiles(
         folder=folder,
-        metadata=metadata,
+        stored=stored,
         events=events,
         operations=_pair_invocations_with_completions(events),
         faults=[fault for fault in faults if fault.phase_time_ns(FaultPhase.NOT_REACHED) is None],
@@ -343,10 +267,6 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
     if event.get("kind") == EventKind.INVARIANT_BROKEN:
         if "evidence" in event:
             return BrokenInvariantAt(event["t"], node, str(event["evidence"]), str(event.get("rule") or ""))
-        if event.get("sentence"):
-            # Earlier releases stored the name of the broken rule and the evidence together in one string. Split them.
-            (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
-            return BrokenInvariantAt(event["t"], node, finding.evidence, finding.rule)
     elif event.get("kind") in EXIT_EVENTS and "excuse" not in event:
         for line in map(str, event.get("last_lines") or []):
             if "assertion failed" in line:

@@ -18,23 +18,25 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.run_loader import RunFiles, assemble_run
+from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.result_files import list_check_results, list_violation_timeline_lines
 
 
-def join_analysis(folder: Path, metadata: Mapping[str, Any], log: RunLog, analysis: RunAnalysis) -> RunFiles:
-    verdict = {
-        "outcome": analysis.outcome,
-        "reasons": format_findings_as_lines(analysis.findings),
-        "explanation": analysis.explanation,
-        "findings": analysis.findings,
-        "symptoms": analysis.symptoms,
-        "excused_crashes": analysis.excused_crashes,
-        "lowered": analysis.lowered,
-        "skipped_checks": analysis.skipped_checks,
-        "caveats": analysis.caveats,
-    }
-    run = assemble_run(folder, _as_json({**metadata, **verdict}), _as_json(list_check_results(analysis)))
+def join_analysis(folder: Path, stored: StoredRun, log: RunLog, analysis: RunAnalysis) -> RunFiles:
+    judged_run = msgspec.structs.replace(
+        stored,
+        outcome=analysis.outcome,
+        reasons=format_findings_as_lines(analysis.findings),
+        explanation=analysis.explanation,
+        findings=analysis.findings,
+        symptoms=analysis.symptoms,
+        excused_crashes=analysis.excused_crashes,
+        lowered=analysis.lowered,
+        skipped_checks=analysis.skipped_checks,
+        caveats=analysis.caveats,
+    )
+    run = assemble_run(folder, judged_run, _as_json(list_check_results(analysis)))
     exits = {(each.at_ns, each.node, each.recorded.event.kind): each for each in NodeExits(log)}
     timeline = []
     for line in run.cluster_events:

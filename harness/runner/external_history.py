@@ -21,6 +21,7 @@ from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from splitbrain.harness.reports.stored_run import RUN_FILE_VERSION
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -92,6 +93,7 @@ def write_report_for_imported_history(
     folder.write_json(
         "run.json",
         {
+            "version": RUN_FILE_VERSION,
             "history_of": str(file),
             "outcome": outcome,
             "reasons": [reason],

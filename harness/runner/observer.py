@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -26,6 +25,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.runner.analyzed_run import join_analysis
 from splitbrain.harness.search.avoidance import collect_avoided
 from splitbrain.harness.search.fault_conditions import list_step_conditions
@@ -39,13 +39,12 @@ MAX_SUSPECT_STEPS = 3
 
 
 def observe_run(
-    folder: Path, log: RunLog, analysis: RunAnalysis, metadata: Mapping[str, Any]
+    folder: Path, log: RunLog, analysis: RunAnalysis, stored: StoredRun
 ) -> tuple[Observation | None, SuspectFault | None]:
-    """`metadata` is the run's `RunMetadata`."""
     if log.capabilities.is_deterministic:
         return None, None
     try:
-        observer = _Observer(folder, log, analysis, metadata)
+        observer = _Observer(folder, log, analysis, stored)
         return observer.observe(), observer.find_suspect_fault()
     except Exception:  # The run's results have not been written yet, and this must not cost a violation.
         logger.exception("the conditions of the run could not be read")
@@ -53,12 +52,12 @@ def observe_run(
 
 
 class _Observer:
-    def __init__(self, folder: Path, log: RunLog, analysis: RunAnalysis, metadata: Mapping[str, Any]) -> None:
+    def __init__(self, folder: Path, log: RunLog, analysis: RunAnalysis, stored: StoredRun) -> None:
         self._folder = folder
         self._log = log
         self._analysis = analysis
-        self._metadata = metadata
-        self._settings = metadata.get("build", {}).get("settings", {})
+        self._stored = stored
+        self._settings = stored.build.settings
         self._violations = [each for each in sort_root_causes_first(analysis.findings) if each.is_store_failure]
         self._steps = list_logged_steps(log)
         self._requests = list_sent_requests(log.history)
@@ -66,7 +65,7 @@ class _Observer:
     @cached_property
     def _run(self) -> RunFiles:
         """Only a failure needs the recordings."""
-        return join_analysis(self._folder, self._metadata, self._log, self._analysis)
+        return join_analysis(self._folder, self._stored, self._log, self._analysis)
 
     def observe(self) -> Observation:
         log, analysis = self._log, self._analysis

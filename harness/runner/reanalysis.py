@@ -23,6 +23,7 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
+from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.run_pruning import LEFT_OUT_FILE
 from splitbrain.harness.runner.analyzed_run import join_analysis
@@ -35,13 +36,13 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 
 class Reanalysis(msgspec.Struct, frozen=True):
-    stored: RunFiles
+    original: RunFiles
     current: RunFiles
     gaps: list[str]  # what the first analysis saw, and this one could not
 
     def list_differences(self) -> list[str]:
         """Returns the lines of a unified diff."""
-        before, after = outline_verdict(self.stored), outline_verdict(self.current)
+        before, after = outline_verdict(self.original), outline_verdict(self.current)
         return list(difflib.unified_diff(before, after, "stored", "now", lineterm=""))
 
 
@@ -54,30 +55,30 @@ def reanalyze_run(
             f"{folder.name} has no {RUN_LOG_FILE}, so it cannot be analyzed again. It may be from release 1.1 or"
             f" earlier, an imported history, or a run that was killed. `{PROGRAM} check` checks its history alone"
         )
-    stored, log = read_run(folder), read_run_log(folder)
+    run, log = read_run(folder), read_run_log(folder)
     if len(log.history) < 2 * len(log.operations.completions):
         raise UsageError(f"the history of {folder.name} was deleted or cut short, so it cannot be analyzed again")
-    lost_logs = _replace_lost_logs(log, stored)
+    lost_logs = _replace_lost_logs(log, run.stored)
     require_trusted_files(log.plan.workload_files, folder, trusted)
     register_user_workloads(log.plan)
     if not WORKLOADS.keys() >= set(log.plan.workloads):  # Only then is the adapter needed.
         require_trusted_files([find_adapter(log.plan.system).file], folder, trusted)
         resolve_plan(log.plan)
     analysis = analyze_run(log, print_message)
-    analysis.caveats += [line for line in stored.metadata.get("caveats", ()) if line.startswith(MASKING_CAVEAT)]
-    current = join_analysis(folder, stored.metadata, log, analysis)
-    return Reanalysis(stored, current, list(_list_gaps(folder, log, lost_logs)))
+    analysis.caveats += [line for line in run.stored.caveats if line.startswith(MASKING_CAVEAT)]
+    current = join_analysis(folder, run.stored, log, analysis)
+    return Reanalysis(run, current, list(_list_gaps(folder, log, lost_logs)))
 
 
 def outline_verdict(run: RunFiles) -> list[str]:
     """Returns the outcome, the findings with their signatures, and the story, as lines for a diff."""
-    lines = [f"outcome: {run.metadata.get('outcome', 'none')}"]
+    lines = [f"outcome: {run.stored.outcome or 'none'}"]
     for finding in run.findings:
         lines += _outline_finding(finding)
-    symptoms = (f"symptom: {compute_finding_signature(each)}, of {each.explained_by}" for each in run.symptoms)
+    symptoms = (f"symptom: {compute_finding_signature(each)}, of {each.explained_by}" for each in run.stored.symptoms)
     lines += dict.fromkeys(symptoms)
-    lines += (f"expected: {line}" for line in describe_excused_crashes(run.excused_crashes))
-    lines += (f"caveat: {line}" for line in run.metadata.get("caveats", ()))
+    lines += (f"expected: {line}" for line in describe_excused_crashes(run.stored.excused_crashes))
+    lines += (f"caveat: {line}" for line in run.stored.caveats)
     if story := tell_story(run):
         lines += (f"story: {line}" for line in story.lines)
         lines += (f"log of {quote.node}: {quote.text}" for quote in story.quotes)
@@ -90,7 +91,7 @@ def _outline_finding(finding: Finding) -> list[str]:
     return [f"{finding.outcome}: {name}", *(f"    {line}" for line in details)]
 
 
-def _replace_lost_logs(log: RunLog, stored: RunFiles) -> list[Path]:
+def _replace_lost_logs(log: RunLog, stored: StoredRun) -> list[Path]:
     """Returns the logs that hold less than the run recorded. The stored findings of their nodes take their place."""
     lost = []
     for node, spans in log.nodes.logs.spans.items() if log.nodes.logs else ():

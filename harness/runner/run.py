@@ -35,6 +35,7 @@ from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.node_logs import record_log_rules
 from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
+from splitbrain.harness.reports.stored_run import convert_run_json
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
 from splitbrain.harness.runner.observer import observe_run
@@ -201,7 +202,8 @@ def run_scenario(
         # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
         log.ending.interrupted = True
 
-    observation, suspect = observe_run(folder.path, log, analysis, metadata)
+    stored = convert_run_json(msgspec.to_builtins(metadata), skips_damage=True)
+    observation, suspect = observe_run(folder.path, log, analysis, stored)
     coverage = None
     if search_history is not None and (log.faults.steps or log.operations.completions):
         record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)

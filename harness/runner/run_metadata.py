@@ -11,10 +11,9 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.reports.stored_run import RUN_FILE_VERSION
 from splitbrain.harness.util.secrets.masking import mask_secrets_in_run_names
 from splitbrain.harness.util.secrets.references import hide_secrets_in_arguments, restore_declared_choices
-
-RUN_FILE_VERSION = 1
 
 
 class RunMetadata(TypedDict):

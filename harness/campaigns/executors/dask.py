@@ -36,10 +36,10 @@ from splitbrain.harness.campaigns.executors.local_process_pool import (
 )
 from splitbrain.harness.campaigns.executors.worker_key import secure_address
 from splitbrain.harness.campaigns.jobs import Job, JobResult
-from splitbrain.harness.campaigns.recovery import read_stored_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.node_counts import MAX_NODES
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
@@ -169,7 +169,7 @@ class DaskPool(WorkerPool):
         If this fails, a message is printed, and the run's result is not affected.
         """
         try:
-            fitted = read_stored_run(run_folder / "run.json").plan
+            fitted = read_stored_run(run_folder).plan
             plan = replace(plan, cluster=fitted.cluster, nodes=fitted.nodes)
             history_file.add_remote_run_to_tried_fault_counts(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:

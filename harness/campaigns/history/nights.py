@@ -19,7 +19,6 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.build_identity import read_build_identity
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.failure_groups import (
     COMPARISONS_FOLDER,
@@ -35,6 +34,7 @@ from splitbrain.harness.campaigns.history.seed_table import SEED_SCHEMA, SEED_TA
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata, read_journal
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.stored_run import try_read_stored_run
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 
@@ -179,10 +179,8 @@ def _derive_night(folder: Path, metadata: CampaignMetadata, stem: Path) -> None:
 
 def _add_build_identity(record: RunResult, run_folder: Path) -> None:
     """Until release 1.2, only a run's own folder said which code it had tested."""
-    if record.run and not record.build_identity:
-        with contextlib.suppress(*JSON_READ_ERRORS):
-            metadata = msgspec.json.decode((run_folder / "run.json").read_bytes(), type=dict[str, object])
-            record.build_identity = read_build_identity(metadata)
+    if record.run and not record.build_identity and (stored := try_read_stored_run(run_folder)):
+        record.build_identity = stored.build_identity
 
 
 def _read_verdict(folder: Path) -> tuple[Outcome | None, str]:

@@ -237,7 +237,7 @@ class _RealShrinker:
     def __init__(
         self, scenario: Scenario, run: RunFiles, scratch_folder: Path, series: RunSeries, progress: ProgressReporter
     ) -> None:
-        violation = find_violation_to_reproduce(run.metadata)
+        violation = find_violation_to_reproduce(run.stored)
         if violation is None:
             raise UsageError(f"{run.folder} did not fail: name a run that ended as a violation")
         self.best = scenario

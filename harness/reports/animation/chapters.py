@@ -72,7 +72,7 @@ def build_step_by_step_animation(run: RunFiles) -> Walkthrough:
         for query, steps in zip(queries, steps_per_query, strict=True)
         if len(steps) > 1
     ]
-    is_violation = run.metadata.get("outcome") == Outcome.VIOLATION
+    is_violation = run.stored.outcome == Outcome.VIOLATION
     return Walkthrough(
         chapters=chapters,
         violated_rule=find_violated_rule(run.findings) if is_violation else None,

@@ -105,9 +105,9 @@ def list_conflicting_responses(run: RunFiles) -> list[RecordedOperation]:
 
 def focus_on_finding(run: RunFiles, finding: Finding) -> RunFiles:
     """Returns the run as if `finding` were its only violation. The others become symptoms without an explanation."""
-    symptoms = [*run.symptoms, *(other for other in run.findings if other != finding)]
-    metadata = {**run.metadata, **msgspec.to_builtins({"findings": [finding], "symptoms": symptoms})}
-    return msgspec.structs.replace(run, metadata=metadata, checks=run.checks if finding.check == Check.HISTORY else [])
+    symptoms = [*run.stored.symptoms, *(other for other in run.findings if other != finding)]
+    stored = msgspec.structs.replace(run.stored, findings=[finding], symptoms=symptoms)
+    return msgspec.structs.replace(run, stored=stored, checks=run.checks if finding.check == Check.HISTORY else [])
 
 
 def list_possible_forwarders(run: RunFiles, incident: Incident) -> list[str]:

@@ -299,7 +299,7 @@ def _list_newly_elected(run: RunFiles, operation: RecordedOperation) -> set[str]
     """Unless a store reports its elections, the harness polls for the leader, and so notices a new one late."""
     if run.has_raft_events:
         return set()
-    time_scale = float(max(1.0, run.stored_plan.get("tempo") or 1.0))
+    time_scale = max(1.0, run.stored.plan.time_scale)
     return {
         election.node
         for election in list_elections(run, run.role_of(operation.node))

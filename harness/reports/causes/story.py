@@ -81,7 +81,7 @@ def tell_story(run: RunFiles) -> Story | None:
     window, steps = suspects.window, suspects.list_in_window()
     told = _select_told_steps(incident, suspects, steps)
     opening = []
-    if not run.imported_from and not suspects.needs_no_fault:
+    if not run.stored.imported_from and not suspects.needs_no_fault:
         opening = [f"{capitalize_sentence(_write_opening(incident, suspects, told, all_steps), run.nodes)}."]
         opening[:0] = _describe_earlier_violation(run, incident, told, all_steps)
     if retry := find_retry(run, incident):
@@ -191,7 +191,7 @@ def _describe_earlier_violation(
     run: RunFiles, incident: Incident, told: Sequence[FaultStep], all_steps: Sequence[FaultStep]
 ) -> Iterator[str]:
     """The suspect step may only have exposed a bug that had already shown, as in another workload."""
-    findings = (each for each in (*run.findings, *run.symptoms) if each.check == Check.HISTORY and each.at_ns)
+    findings = (each for each in (*run.findings, *run.stored.symptoms) if each.check == Check.HISTORY and each.at_ns)
     first = min(findings, key=lambda finding: finding.at_ns or 0, default=None)
     if not (told and incident.first_wrong and first and first.at_ns and first.at_ns < told[0].start_ns):
         return

@@ -102,9 +102,9 @@ def draw_picture(run: RunFiles, story: Story) -> Picture | None:
 
 
 def _iter_examination_notes(run: RunFiles, key: str | None) -> Iterator[tuple[str, str]]:
-    for record in run.metadata.get("examination") or []:
-        if record["key"] == key:
-            for node, status in record["nodes"].items():
+    for record in run.stored.examination:
+        if record.key == key:
+            for node, status in record.nodes.items():
                 yield node, EXAMINATION_NOTES.get(status, "")
 
 

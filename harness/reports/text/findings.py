@@ -1,7 +1,6 @@
 """Formats the findings of a run as messages for people.
 
-Programs compare the fields of a finding, and never parse these messages. The exception is analysis/legacy_results.py,
-which reads the messages that earlier releases stored. It relies on prefixes such as "safety: " and "liveness: ".
+Programs compare the fields of a finding, and never parse these messages.
 """
 
 from __future__ import annotations

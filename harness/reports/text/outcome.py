@@ -29,10 +29,7 @@ def get_recorded_run_outcome(run: RunFiles) -> Outcome:
 
     A run that was never analyzed has proved nothing, so its outcome is "inconclusive".
     """
-    outcome = str(run.metadata.get("outcome"))
-    if outcome in OUTCOME_LABELS:
-        return Outcome(outcome)
-    return Outcome.INCONCLUSIVE
+    return run.stored.outcome or Outcome.INCONCLUSIVE
 
 
 def explain_outcome(run: RunFiles) -> list[str]:
@@ -42,8 +39,7 @@ def explain_outcome(run: RunFiles) -> list[str]:
     use the first sentence as their headline.
     """
     if not run.findings:
-        phase = run.metadata.get("phase", "?")
-        return _split_into_sentences(f"the run stopped in the phase {phase!r}, before it was evaluated")
+        return _split_into_sentences(f"the run stopped in the phase {run.stored.phase!r}, before it was evaluated")
     root_cause = _explain_root_cause(run.findings, run.nodes)
     checker_explanation = (run.invalid_verdict or {}).get("explanation")
     if not checker_explanation or not _list_history_findings(run):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from splitbrain.harness.adapters.build_identity import identify_build, identify_builtin_store, read_build_identity
+from splitbrain.harness.adapters.build_identity import identify_build, identify_builtin_store
+from splitbrain.harness.reports.stored_run import convert_run_json
 
 COMMIT = "4e515cfca945" + "0" * 28
 IMAGE = "sha256:0b1c2d3e4f5a" + "0" * 52
@@ -41,4 +42,4 @@ def test_installed_builtin_store_has_the_version_of_splitbrain():
     ],
 )
 def test_run_of_an_earlier_release_is_identified_by_its_parts(metadata, label):
-    assert read_build_identity(metadata).label == label
+    assert convert_run_json(metadata, skips_damage=True).build_identity.label == label

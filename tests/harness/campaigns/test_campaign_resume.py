@@ -19,13 +19,14 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
-from splitbrain.harness.campaigns.recovery import read_stored_run, recover_runs_missing_from_journal
+from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.commands.campaign import _print_campaign_summary
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.driver.scenario import decode_scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -235,7 +236,7 @@ def test_stored_failure_counts_whichever_process_dies_after_storing_it(
 def test_real_runs_store_the_key_of_their_job_but_their_scenarios_do_not(tmp_path: Path) -> None:
     campaign = Campaign("small", (Matrix(seeds="1..2", clusters=("sim",), faults=("none",), time=10, rate=10),))
     folder = run_fake_campaign(tmp_path, None, campaign).folder
-    stored = [read_stored_run(path) for path in sorted(folder.glob("2*/run.json"))]
+    stored = [read_stored_run(path.parent) for path in sorted(folder.glob("2*/run.json"))]
     assert [run.plan.job_key for run in stored] == [(0, 0, False), (0, 1, False)]
     scenarios = [decode_scenario(path.read_bytes()) for path in folder.glob("2*/scenario.json")]
     assert [scenario.plan.job_key for scenario in scenarios] == [None, None]

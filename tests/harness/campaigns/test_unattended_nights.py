@@ -15,9 +15,9 @@ from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
 from splitbrain.harness.campaigns.history.nights import read_night
-from splitbrain.harness.campaigns.recovery import try_read_stored_run
 from splitbrain.harness.cluster import OperationAttempt
 from splitbrain.harness.clusters.output_masking import mask_cluster_output
+from splitbrain.harness.reports.stored_run import try_read_stored_run
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.util.progress import SilentProgress
@@ -87,7 +87,7 @@ def list_failed_seeds(results):
     """Leaves out a night that has lost its own description, of which only the runs remain."""
     failed = defaultdict(set)
     for path in results.glob("night-*/*/run.json"):
-        if (run := try_read_stored_run(path)) and run.outcome == "violation":
+        if (run := try_read_stored_run(path.parent)) and run.outcome == "violation":
             failed[path.parents[1]].add(run.plan.seed)
     return {night: own for night, own in failed.items() if (night / METADATA_FILE).exists()}
 

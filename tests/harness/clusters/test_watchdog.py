@@ -43,7 +43,7 @@ def test_runaway_node_is_stopped_and_named(splitbrain, tmp_path, habit, resource
     assert (finding["check"], finding["rule"], finding["node"]) == ("liveness", f"growth/{resource}", "n1")
     rows = build_charts(read_run(Path(result["run"])))["growth"]["datasets"]["growth"]
     assert max(rows, key=lambda row: row["used"])["node"] == "n1"
-    assert reanalyze_run(Path(result["run"])).current.metadata["outcome"] == "inconclusive"
+    assert reanalyze_run(Path(result["run"])).current.stored.outcome == "inconclusive"
 
 
 @pytest.mark.slow

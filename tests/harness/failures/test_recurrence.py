@@ -28,6 +28,7 @@ from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.causes.incident import Incident, Symptom
 from splitbrain.harness.reports.records import RecordedEvent
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.stored_run import convert_run_json
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.units import SECOND
@@ -167,13 +168,13 @@ def test_invalid_rounds_are_rejected(round_ns, at):
     assert [problem.path for problem in find_scenario_problems(scenario)] == ["round_ns"]
 
 
-def test_stale_read_of_a_run_that_was_stopped_without_examination_is_undecided(tmp_path):
-    run = read_run(write_run(tmp_path / "run", ()))
-    run.metadata["findings"] = msgspec.to_builtins([Finding(Outcome.VIOLATION, Check.HISTORY, "stale-read")])
-    run.metadata["plan"]["stop_at_violation"] = True
-    assert find_violation_to_reproduce(run.metadata).rule == "stale-or-lost"
-    run.metadata["examination"] = []
-    assert find_violation_to_reproduce(run.metadata).rule == "stale-read"
+def test_stale_read_of_a_run_that_was_stopped_without_examination_is_undecided():
+    content = {
+        "findings": msgspec.to_builtins([Finding(Outcome.VIOLATION, Check.HISTORY, "stale-read")]),
+        "plan": {"stop_at_violation": True},
+    }
+    assert find_violation_to_reproduce(convert_run_json(content)).rule == "stale-or-lost"
+    assert find_violation_to_reproduce(convert_run_json({**content, "examination": []})).rule == "stale-read"
 
 
 def test_replay_adds_suspects_until_the_failure_is_back(replay):

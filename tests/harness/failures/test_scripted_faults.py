@@ -97,7 +97,7 @@ def shrink_with_fake_store(failed_run, tmp_path, monkeypatch):
         """Runs the shrinker. `first` replaces the finding of the original run, and `later` that of the new runs."""
         scenarios, files = [], read_run(failed_run)
         if first is not None:
-            files.metadata["findings"], files.checks = msgspec.to_builtins([first]), []
+            files.stored.findings, files.checks = [first], []
 
         def run_scenario(scenario, *_, **__):
             scenarios.append(scenario)

@@ -6,6 +6,7 @@ import pytest
 from splitbrain.harness.nodes.command_file import write_command
 from splitbrain.harness.reports.issue_text import format_section
 from splitbrain.harness.reports.run_report import _build_issue_variables, write_counterexample
+from splitbrain.harness.reports.stored_run import StoredBuild
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, write_black_box_run
 from tests.support.harness.recorded_faults import make_run
 from tests.support.harness.run_file_edits import update_json_file
@@ -27,7 +28,7 @@ def test_only_plain_names_stay_code(text, markdown):
 @pytest.mark.parametrize("version, text", [("0.3", "ckv 0.3"), ("CKV 0.3", "CKV 0.3"), ("ckvd 3", "ckv ckvd 3")])
 def test_store_is_named_once(version, text):
     run = make_run()
-    run.metadata["build"] = {"name": "ckv", "version": version}
+    run.stored.build = StoredBuild(name="ckv", version=version)
     assert _build_issue_variables(run, None)["store"] == text
 
 

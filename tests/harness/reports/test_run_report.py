@@ -16,6 +16,7 @@ from splitbrain.harness.reports import timeline
 from splitbrain.harness.reports.animation.events import estimate_clock_offset_ns
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample, write_report
+from splitbrain.harness.reports.stored_run import read_run_json
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import STALE_READ_AT_N1, isolation_of, write_black_box_run
 from tests.support.harness.report_html import (
@@ -110,7 +111,7 @@ def test_unmet_pass_criteria_come_first_and_met_ones_are_collapsed(tmp_path: Pat
 
 def test_unmet_pass_criteria_are_collapsed_after_a_violation(tmp_path: Path) -> None:
     folder = write_broken_invariant_run(tmp_path)
-    criteria = read_run(folder).metadata["floors"]
+    criteria = read_run_json(folder)["floors"]
     criteria[1]["met"] = False
     update_json_file(folder / "run.json", floors=criteria)
     assert "1 requirement was not met" in extract_section(render_report(folder), "floors").split("<table>")[0]

@@ -9,8 +9,8 @@ import pytest
 from playwright.sync_api import Browser
 
 from splitbrain.harness.reports.run_index import write_run_index_page
-from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
+from splitbrain.harness.reports.stored_run import read_run_json
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.run_file_edits import update_json_file
@@ -298,7 +298,7 @@ def test_sequence_diagram_replaces_its_placeholder(browser: Browser, results: Pa
 
 def test_link_to_the_other_findings_unfolds_them(browser: Browser, tmp_path: Path) -> None:
     folder = write_run_folder(tmp_path, violation=True)
-    reasons = [*read_run(folder).metadata["reasons"], "safety: exit: n2 found a bad page"]
+    reasons = [*read_run_json(folder)["reasons"], "safety: exit: n2 found a bad page"]
     update_json_file(folder / "run.json", reasons=reasons)
     opened = BrowserPage(browser, write_report(folder), fragment="#findings")
     assert "n2 found a bad page" in opened.page.inner_text("#run")

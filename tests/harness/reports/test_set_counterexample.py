@@ -2,7 +2,6 @@
 
 import json
 
-import msgspec
 import pytest
 
 from splitbrain.checker import History, check, make_model
@@ -46,7 +45,7 @@ def test_further_finding_shows_the_read_that_saw_the_element(folder):
     verdict = check(History.from_events(log.history), make_model("set-full"))
     *_, finding = convert_verdict_to_findings(log, "set", verdict)
     run = read_run(folder)
-    run.metadata["findings"] = [msgspec.to_builtins(finding)]
+    run.stored.findings = [finding]
     _, sighting, miss = build_counterexample_table_rows(run)
     assert sighting.result == "[106]"
     assert miss.result.startswith("lacks 106: ")

@@ -48,7 +48,7 @@ def test_report_shows_the_impossible_operations(
     assert result.returncode == 1, result.stderr
     report = Path(json.loads(result.stdout)["page"])
     run = read_run(report.parent)
-    assert (run.metadata["outcome"], run.imported_from) == ("violation", str(file))
+    assert (run.stored.outcome, run.stored.imported_from) == ("violation", str(file))
     assert len(build_counterexample_table_rows(run)) >= 2  # The copied history contains the counterexample.
     assert f"<title>Violation: {name} \N{MIDDLE DOT} Splitbrain</title>" in report.read_text()
     assert file.read_text() == text + "\n"

@@ -14,6 +14,7 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.stored_run import convert_run_json
 from splitbrain.harness.runner.observer import observe_run
 from tests.support.harness.black_box_run import write_black_box_run
 from tests.support.harness.run_file_edits import read_jsonl
@@ -47,14 +48,14 @@ def test_only_a_fault_between_the_update_and_the_wrong_response_is_blamed(tmp_pa
     log = make_log(tmp_path)
     (tmp_path / "run.json").unlink()
     analysis = RunAnalysis(Outcome.VIOLATION, findings, verdicts, [], check_raft_events({}))
-    _, suspect = observe_run(tmp_path, log, analysis, {"plan": {"nodes": 3}})
+    _, suspect = observe_run(tmp_path, log, analysis, convert_run_json({"plan": {"nodes": 3}}))
     assert (suspect and suspect.fault.id) == expected
 
 
 def test_error_while_choosing_the_suspect_does_not_end_the_run(tmp_path, monkeypatch):
     monkeypatch.setattr("splitbrain.harness.runner.observer.join_analysis", Mock(side_effect=ValueError))
     analysis = RunAnalysis(Outcome.VIOLATION, [Finding(Outcome.VIOLATION, Check.LOG, "oops")], {}, [], Mock())
-    assert observe_run(tmp_path, create_empty_run_log(Plan(), ()), analysis, {}) == (None, None)
+    assert observe_run(tmp_path, create_empty_run_log(Plan(), ()), analysis, convert_run_json({})) == (None, None)
 
 
 def test_a_sighting_has_only_the_conditions_that_came_before_it(tmp_path):
@@ -62,7 +63,9 @@ def test_a_sighting_has_only_the_conditions_that_came_before_it(tmp_path):
     write_black_box_run(tmp_path, LOST_TRANSACTION, faults=faults, model="list-append", key="txn")
     findings = [Finding(Outcome.VIOLATION, Check.LOG, "oops", at_ns=seconds * 10**9) for seconds in (12, 6)]
     analysis = RunAnalysis(Outcome.VIOLATION, findings, {}, [], check_raft_events({}))
-    observation, _ = observe_run(tmp_path, make_log(tmp_path), analysis, {"build": {"settings": {"sync": False}}})
+    observation, _ = observe_run(
+        tmp_path, make_log(tmp_path), analysis, convert_run_json({"build": {"settings": {"sync": False}}})
+    )
     assert observation.conditions.describe() == "sync=false and a power cut"
     assert [each.failure.conditions.describe() for each in observation.sightings] == ["sync=false and a kill"]
 
@@ -73,7 +76,7 @@ def test_unexplained_failure_is_sighted_with_its_conditions_but_a_shortfall_is_n
     hung = Finding(Outcome.INCONCLUSIVE, Check.LIVENESS, "start", at_ns=6 * 10**9)
     findings = [Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION), hung]
     analysis = RunAnalysis(Outcome.INCONCLUSIVE, findings, {}, [], check_raft_events({}))
-    observation, suspect = observe_run(tmp_path, make_log(tmp_path), analysis, {})
+    observation, suspect = observe_run(tmp_path, make_log(tmp_path), analysis, convert_run_json({}))
     (failure,) = (sighting.failure for sighting in observation.sightings)
     assert (failure.signature, failure.is_unexplained, failure.conditions.faults) == ("liveness/start", True, ("kill",))
     assert (observation.is_complete, suspect) == (False, None)

@@ -11,11 +11,12 @@ from splitbrain.harness import run_dir, run_pruning
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.review import node_exits
 from splitbrain.harness.analysis.review.excuses import Judgment, Ruling
-from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history, read_stored_run
+from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history
 from splitbrain.harness.commands.report import regenerate_run_report
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.record.run_log import RunLog
+from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.runner.reanalysis import reanalyze_run
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log, write_run_log
@@ -116,7 +117,7 @@ def test_crash_counts_even_if_the_run_was_killed_before_its_log_was_stored(tmp_p
     folder = corpus.unpack("dqlite-removal", tmp_path)
     (folder / "schedule.json").write_bytes(msgspec.json.encode(read_run_log(folder).schedule))
     (folder / RUN_LOG_FILE).unlink()
-    result = _find_violation_in_partial_history(folder, read_stored_run(folder / "run.json"), SilentProgress())
+    result = _find_violation_in_partial_history(folder, read_stored_run(folder), SilentProgress())
     assert compute_violation_signatures(result.findings) == ("exit/signal 11",)
 
 

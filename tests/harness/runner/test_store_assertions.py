@@ -59,7 +59,7 @@ def test_property_that_breaks_after_a_kill(splitbrain, tmp_path, cluster):
     assert f"n1 broke the property '{NAME}'" in output
     assert "server.py:" in output
     assert 'details: {"login": "***********", "note": "<script>' in output
-    assert run.metadata["properties"] == {
+    assert run.stored.properties == {
         NAME: "broken",
         "a node restarts": "reached",
         "a <b>snapshot</b> | is sent": "never-true",
@@ -137,7 +137,7 @@ def test_rust_crate(splitbrain, tmp_path):
     assert compute_violation_signatures(run.findings) == ("property/'the log is empty'", "property/'a node recovers'")
     assert "src/main.rs:" in output
     assert '"folder": "data"' in output
-    assert run.metadata["properties"] == {
+    assert run.stored.properties == {
         "a node starts": "reached",
         "the log is empty": "broken",
         "the log is full": "never-true",

@@ -57,7 +57,9 @@ def test_seed_search_of_one_seed_uses_the_singular_in_progress_and_summary() -> 
         def update_progress(self, _seconds: float, _total_seconds: float, status: str) -> None:
             messages.append(status)
 
-    result = RunResult("violation", ["x"], "", 1, "current", "sim", [], [], {}, 0.0, None, "", simulated_seconds=1.0)
+    result = RunResult(
+        outcome="violation", reasons=["x"], run="", build="current", cluster="sim", simulated_seconds=1.0
+    )
     search = SeedSearchResult([result], Coverage(), wall_seconds=2.0)
     _report_search_progress(RecordingProgress(), search, 0.0, None)
     assert messages == ["1 seed, 1 simulated second, 1 violation"]

@@ -69,7 +69,7 @@ def add(name, folder):
     pack(name, folder)
     with tempfile.TemporaryDirectory() as parent:
         result = reanalyze_run(unpack(name, Path(parent)))
-        if (differences := result.list_differences()) or result.current.findings != result.stored.findings:
+        if (differences := result.list_differences()) or result.current.findings != result.original.findings:
             (CORPUS / f"{name}{SUFFIX}").unlink()
             sys.exit("\n".join([f"{name} was not added: its analysis differs from the live one", *differences]))
     update([name])

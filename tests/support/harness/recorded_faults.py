@@ -2,15 +2,17 @@
 
 from pathlib import Path
 
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
 from splitbrain.harness.reports.run_loader import RunFiles
+from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import isolation_of
 
 
 def make_run(*faults):
-    return RunFiles(Path("no-folder"), {"plan": {"nodes": 3}}, [], [], list(faults), [], [], [])
+    return RunFiles(Path("no-folder"), StoredRun(plan=Plan(nodes=3)), [], [], list(faults), [], [], [])
 
 
 def make_fault(family, resolved, *records, kind=None):

@@ -1,5 +1,6 @@
 """Tests which steps and log lines the story of a violation names, and that it states only what the run recorded."""
 
+import msgspec
 import pytest
 
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
@@ -46,7 +47,9 @@ def kill(node, start):
 
 
 def add_exit(run, node, seconds, error):
-    run.metadata["findings"] = [{"outcome": "violation", "check": "exit", "node": node, "at_ns": seconds * SECOND}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "exit", "node": node, "at_ns": seconds * SECOND}], list[Finding]
+    )
     run.cluster_events.append({"t": seconds * SECOND, "node": node, "kind": "process-exited", "first_error": error})
     return run
 
@@ -276,7 +279,9 @@ def test_broken_user_invariant_is_told_from_the_previous_response(load):
 
 def test_replica_that_differs_is_told_by_its_lost_files_however_old(load):
     run = load(LOST_WRITE[:2], power_cut(3, n2=["db"]), kill("n2", 40), power_cut(45, n1=["db"]))
-    run.metadata["findings"] = [{"outcome": "violation", "check": Check.REPLICAS, "node": "n2", "at_ns": 50 * SECOND}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": Check.REPLICAS, "node": "n2", "at_ns": 50 * SECOND}], list[Finding]
+    )
     assert [told.fault_id for told in tell_story(run).told_steps] == ["power@3", "kill@40"]
 
 
@@ -286,7 +291,7 @@ def test_lagging_replica_that_has_stopped_serving_is_told_from_its_last_work(loa
     run = load(operations, power_cut(3, n2=["db"]), kill("n2", 40))
     run.operations[-1].completion.type = last_type
     finding = {"outcome": "violation", "check": Check.REPLICAS, "part": "lag", "node": "n2", "at_ns": 50 * SECOND}
-    run.metadata["findings"] = [finding]
+    run.stored.findings = msgspec.convert([finding], list[Finding])
     assert tell_story(run).steps[0].fault_id == suspect
 
 
@@ -395,7 +400,9 @@ def test_failure_that_would_have_prevented_the_final_restart_leads_with_it(load,
     restart = node_fault("kill", ["n1", "n2", "n3"], 20, 20.2)
     restart.id = FINAL_RESTART_ID
     run = load([(3.0, 3.01, "write", 1, 1, "n2"), (30.0, None, "read", None, None, "n2")], kill("n2", 3.5), restart)
-    run.metadata["findings"] = [{"outcome": "violation", "check": check, "at_ns": 22 * SECOND}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": check, "at_ns": 22 * SECOND}], list[Finding]
+    )
     assert tell_story(run).told_steps[0].fault_id == FINAL_RESTART_ID
 
 
@@ -427,7 +434,9 @@ def load_early_expiry(folder, faults, leaders):
     run = read_run(write_black_box_run(folder, operations, faults=faults, leaders=leaders))
     run.operations[1].invocation.f, run.operations[1].invocation.value = "renew", None
     finding = {"rule": "expired-early", "evidence": "Gone.", "proof": [op.invocation.i for op in run.operations]}
-    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", **finding}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "history", "subject": "mine", **finding}], list[Finding]
+    )
     return run
 
 
@@ -541,7 +550,9 @@ def test_leader_is_not_called_current_if_its_successor_is_noticed_right_afterwar
 
 def test_hung_node_is_told_from_its_own_last_response(load):
     run = load([(1.0, 1.01, "write", 1, 1, "n2"), (7.0, 7.01, "write", 2, 2, "n1")], kill("n2", 3), kill("n1", 8))
-    run.metadata["findings"] = [{"outcome": "violation", "check": "liveness", "rule": "reads", "node": "n2"}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "liveness", "rule": "reads", "node": "n2"}], list[Finding]
+    )
     story = tell_story(run)
     assert (story.nodes, story.steps[0].fault_id) == (["n2"], "kill@3")
 
@@ -620,7 +631,9 @@ def test_window_closes_with_the_first_wrong_response_of_the_key(
     fate = run.checks[0]["fate"]
     fate["earlier_wrong"] = {**fate["first_wrong"], "return_time": earlier_ns}
     finding = {"outcome": "violation", "check": "history", "subject": "mine", "rule": rule}
-    run.metadata["findings"] = [finding, *is_other_bug * [{**finding, "rule": "stale-read", "at_ns": earlier_ns}]]
+    run.stored.findings = msgspec.convert(
+        [finding, *is_other_bug * [{**finding, "rule": "stale-read", "at_ns": earlier_ns}]], list[Finding]
+    )
     story = tell_story(run)
     assert [step.start_ns / SECOND for step in story.told_steps] == suspect_seconds
     assert list_suspect_steps(run, run.findings[0], list_fault_steps(run)) == story.steps
@@ -671,7 +684,7 @@ def test_good_response_is_not_called_the_last_if_another_follows(load):
 def test_wrong_response_before_the_suspect_step_is_told_first(load, seconds, is_told):
     run = load(LOST_WRITE, kill("n2", 5))
     earlier = {"outcome": "violation", "check": "history", "subject": "append", "at_ns": seconds * SECOND}
-    run.metadata["symptoms"] = [earlier]
+    run.stored.symptoms = msgspec.convert([earlier], list[Finding])
     assert ("workload append was already wrong" in tell_story(run).opening[0]) == is_told
 
 

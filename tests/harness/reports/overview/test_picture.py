@@ -17,6 +17,7 @@ from splitbrain.harness.reports.overview.picture_text import format_picture
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
+from splitbrain.harness.reports.stored_run import read_run_json
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness import corpus
 from tests.support.harness.black_box_run import write_black_box_run
@@ -77,7 +78,7 @@ def test_read_between_equal_wrong_ones_is_not_drawn_as_harmless(tmp_path: Path) 
 
 def test_overview_has_the_experiment_and_no_noise(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = write_lost_append(tmp_path / "my run")
-    reasons = [*read_run(folder).metadata["reasons"], "not earned: noisy requirement: 0 of 1"]
+    reasons = [*read_run_json(folder)["reasons"], "not earned: noisy requirement: 0 of 1"]
     errors = [{"message": "noisy error", "count": 9}, {"message": "KeyError", "count": 1, "in_adapter": True}]
     update_json_file(folder / "run.json", reasons=reasons, client_errors=errors, caveats=["noisy caveat"])
     write_experiment(folder, conclude_experiment(Trial(runs=5), [Trial("a power cut", ("power-0",), 5, 5)]))
@@ -169,6 +170,6 @@ def test_overview_fits_the_first_screen(browser: Browser, tmp_path: Path) -> Non
 def test_overview_says_why_the_signature_has_another_role_than_the_example(tmp_path, part, lines):
     folder = corpus.unpack("builtin-stale-read", tmp_path)
     update_json_file(
-        folder / "run.json", findings=[{**read_run(folder).metadata["findings"][0], "part": part}], symptoms=[]
+        folder / "run.json", findings=[{**read_run_json(folder)["findings"][0], "part": part}], symptoms=[]
     )
     assert build_overview(read_run(folder)).other_violations == lines

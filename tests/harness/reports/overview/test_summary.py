@@ -2,10 +2,12 @@
 
 import json
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.commands.show import _print_counterexample
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.reports.animation.selection import _query_all_updates
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.overview.responses import describe_response
@@ -25,9 +27,9 @@ def test_wrong_read_in_a_transaction_is_named_in_plain_words(tmp_path):
         (2, 2.1, "txn", [["r", "k", None]], [["r", "k", [1, 1]]], "n2"),
     ]
     run = read_run(write_black_box_run(tmp_path, operations, model="list-append"))
-    run.metadata["findings"] = [
-        {"outcome": "violation", "check": "history", "rule": "duplicate-elements", "subject": "mine"}
-    ]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "history", "rule": "duplicate-elements", "subject": "mine"}], list[Finding]
+    )
     overview = build_overview(run)
     assert overview.headline == "a read returned an element twice (duplicate-elements, workload mine)"
     assert overview.events[-1].startswith("2.100 s: wrong response: n2")
@@ -46,9 +48,18 @@ def test_name_of_an_anomaly_stays_with_its_example():
 
 def test_details_do_not_repeat_the_headline(tmp_path):
     run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
-    run.metadata["findings"] = [
-        {"outcome": "violation", "check": "history", "subject": "mine", "headline": "Wrong key", "evidence": "It is b."}
-    ]
+    run.stored.findings = msgspec.convert(
+        [
+            {
+                "outcome": "violation",
+                "check": "history",
+                "subject": "mine",
+                "headline": "Wrong key",
+                "evidence": "It is b.",
+            }
+        ],
+        list[Finding],
+    )
     run.invalid_verdict.update(fate=None, explanation="Wrong key.\nIt is b.")
     assert build_overview(run).details == ["It is b."]
 
@@ -57,7 +68,9 @@ def test_details_say_why_an_update_may_have_been_skipped(tmp_path):
     overwrite = [(4, 4.1, "write", 3, 3, "n2"), (5, 5.1, "read", None, 3, "n1")]
     run = read_run(write_black_box_run(tmp_path, [*STALE_READ_AT_N1, *overwrite]))
     headline = "Stale read or skipped update"
-    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", "headline": headline}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "history", "subject": "mine", "headline": headline}], list[Finding]
+    )
     overview = build_overview(run)
     assert overview.headline == headline
     assert overview.details[0].endswith("Nothing shows whether n1 applied it later or skipped it.")
@@ -74,7 +87,9 @@ def test_watch_is_described_in_words(tmp_path):
 def test_details_and_story_are_about_the_finding_of_the_headline(tmp_path):
     run = read_run(write_black_box_run(tmp_path, [*STALE_READ_AT_N1, (90, 90.5, "read", None, 77, "n3")]))
     finding = {"rule": "key-omitted", "evidence": "It lacks b.", "proof": [run.operations[0].invocation.i]}
-    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "subject": "mine", **finding}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "history", "subject": "mine", **finding}], list[Finding]
+    )
     overview = build_overview(run)
     assert overview.headline.startswith("a response left out a key")
     assert overview.details == ["It lacks b."]
@@ -84,10 +99,11 @@ def test_details_and_story_are_about_the_finding_of_the_headline(tmp_path):
 def test_story_of_a_divergence_starts_at_its_onset(tmp_path):
     run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
     common = {"outcome": "violation", "check": "history", "subject": "mine"}
-    run.metadata["findings"] = [{**common, "rule": "updates-diverged"}]
-    run.metadata["symptoms"] = [
-        {**common, "rule": "revision-reused", "at_ns": SECOND // 10, "explained_by": "updates-diverged"}
-    ]
+    run.stored.findings = msgspec.convert([{**common, "rule": "updates-diverged"}], list[Finding])
+    run.stored.symptoms = msgspec.convert(
+        [{**common, "rule": "revision-reused", "at_ns": SECOND // 10, "explained_by": "updates-diverged"}],
+        list[Finding],
+    )
     overview = build_overview(run)
     assert overview.opening == ["No fault had taken effect until 0.100 s."]
     assert overview.events[0].startswith("0.100 s: an earlier wrong response")
@@ -99,7 +115,9 @@ def test_details_of_a_cycle_are_its_dependencies(tmp_path):
         for read, written in ("ab", "ba")
     ]
     run = read_run(write_black_box_run(tmp_path, operations, model="list-append"))
-    run.metadata["findings"] = [{"outcome": "violation", "check": "history", "rule": "G2-item", "subject": "mine"}]
+    run.stored.findings = msgspec.convert(
+        [{"outcome": "violation", "check": "history", "rule": "G2-item", "subject": "mine"}], list[Finding]
+    )
     first, second, conclusion = build_overview(run).details
     assert first.startswith("T1 did not observe")
     assert second.startswith("T2 did not observe")
@@ -109,8 +127,10 @@ def test_details_of_a_cycle_are_its_dependencies(tmp_path):
 def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
     run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
     common = {"outcome": "violation", "check": "history"}
-    run.metadata["findings"] = [{**common, "rule": "lost-update", "subject": "mine"}]
-    run.metadata["symptoms"] = [{**common, "rule": rule} for rule in ("lost-write", "wrong-entry", "wrong-entry")]
+    run.stored.findings = msgspec.convert([{**common, "rule": "lost-update", "subject": "mine"}], list[Finding])
+    run.stored.symptoms = msgspec.convert(
+        [{**common, "rule": rule} for rule in ("lost-write", "wrong-entry", "wrong-entry")], list[Finding]
+    )
     verdict = {"workload": "ordered", "verdict": "invalid", "reason": "It listed b.", "per_key": []}
     (run.folder / "checks" / "ordered.json").write_text(json.dumps(verdict))
     assert build_overview(run).other_violations == [
@@ -125,10 +145,13 @@ def test_symptoms_are_named_and_their_checks_are_explained(tmp_path):
 
 def test_further_logged_error_is_quoted(tmp_path):
     run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
-    run.metadata["findings"] = [
-        {"outcome": "violation", "check": "history", "rule": "stale-read", "subject": "mine"},
-        {"outcome": "violation", "check": "log", "rule": "oops", "evidence": "n1 logged an error at 1.0 s\n`oops`"},
-    ]
+    run.stored.findings = msgspec.convert(
+        [
+            {"outcome": "violation", "check": "history", "rule": "stale-read", "subject": "mine"},
+            {"outcome": "violation", "check": "log", "rule": "oops", "evidence": "n1 logged an error at 1.0 s\n`oops`"},
+        ],
+        list[Finding],
+    )
     assert build_overview(run).other_violations[0].endswith("at 1.0 s: `oops`")
 
 
@@ -148,10 +171,13 @@ def test_cas_shows_no_loss_if_a_stale_read_explains_it_too(tmp_path):
 
 def test_further_crash_is_named_with_its_error(tmp_path):
     run = read_run(write_black_box_run(tmp_path, STALE_READ_AT_N1))
-    run.metadata["findings"] = [
-        {"outcome": "violation", "check": "exit", "part": error, "evidence": "n1 exited unexpectedly"}
-        for error in ("bad index", "torn log")
-    ]
+    run.stored.findings = msgspec.convert(
+        [
+            {"outcome": "violation", "check": "exit", "part": error, "evidence": "n1 exited unexpectedly"}
+            for error in ("bad index", "torn log")
+        ],
+        list[Finding],
+    )
     assert build_overview(run).other_violations == ["safety: exit: n1 exited unexpectedly: torn log"]
 
 

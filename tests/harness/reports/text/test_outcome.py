@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.stored_run import read_run_json
 from splitbrain.harness.reports.text.outcome import explain_outcome, format_secondary_findings
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.reports.text.sentences import split_outside_quotes_and_brackets
@@ -33,7 +34,7 @@ def test_sentence_is_not_split_at_a_colon_inside_a_value(sentence: str, first_pa
 
 def test_root_cause_comes_before_the_anomaly_that_clients_observed(tmp_path: Path) -> None:
     folder = write_run_folder(tmp_path / "run", violation=True)
-    stale_read = read_run(folder).metadata["reasons"][0]
+    stale_read = read_run_json(folder)["reasons"][0]
     consequence = "safety: state-machine-safety: committed logs differ at index 1778: n1 and n2"
     root_cause = (
         "safety: promise-kept: n3 starts with a log up to index 1775, and had told that its disk has index 1826"

@@ -11,16 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.diagnosis.failure import list_other_forms
 from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.observer import observe_run
 from splitbrain.harness.runner.run_log_file import read_run_log
-from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.run_result import restore_run_result
 from tests.support.harness import corpus
 from tests.support.harness.yardstick.behaviours import CASES
 from tests.support.source_tree import ROOT
@@ -44,17 +44,17 @@ def run_case(case, out):
 
 def judge_run(folder):
     """Returns the result that today's rules give a run. Its stored verdict plays no part."""
-    metadata, log = json.loads((folder / "run.json").read_text()), read_run_log(folder)
+    stored, log = read_stored_run(folder), read_run_log(folder)
     analysis = analyze_run(log)
     return replace(
-        msgspec.convert({**metadata, "build": log.plan.build, "run": str(folder)}, RunResult),
+        restore_run_result(str(folder), stored),
         outcome=analysis.outcome,
         reasons=format_findings_as_lines(analysis.findings),
         findings=analysis.findings,
         symptoms=analysis.symptoms,
         excused_crashes=analysis.excused_crashes,
         caveats=analysis.caveats,
-        observation=observe_run(folder, log, analysis, metadata)[0],
+        observation=observe_run(folder, log, analysis, stored)[0],
     )
 
 

@@ -1,16 +1,13 @@
-"""Converts result files from earlier releases to the current format.
+"""Converts the findings that earlier releases have stored.
 
-Releases up to 0.2 stored a failure only as a message, and told failures apart by their wording. Today, a failure is a
-structured `Finding` (`findings.py`) with a short label (signature), such as `stale-read/follower`.
-
-The conversion happens when a file is loaded, so no other module needs to know the old wording. The phrases quoted below
-must never change, because they have to match old files. `diagnosis/earlier_formats.py` converts signatures.
+Releases up to 0.2 stored a failure only as a message, and told failures apart by their wording. The phrases quoted
+below must never change, because they have to match old files.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -41,25 +38,14 @@ CRITERION_ABOUT_DEPTH = re.compile(
 )
 
 
-def load_stored_findings(result: Any) -> list[Finding]:
-    """Returns the findings, such as violations, of a saved run. Results from old releases are converted.
-
-    `result` is either a dict with the content of run.json, or a msgspec struct that was decoded from a file.
-    """
-    is_json = isinstance(result, dict)
-    fields = result if is_json else msgspec.structs.asdict(result)
-    if not fields.get("findings"):
-        reasons = [str(reason) for reason in fields.get("reasons") or ()]
-        return parse_legacy_failure_messages(reasons, str(fields.get("outcome") or ""))
-    findings = [
-        finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
-    ]
-    findings = list(map(_upgrade_missed_criterion, findings))
-    # A run.json with the field "client_errors" is recent enough to use the current names of anomalies. So its findings
-    # need no conversion.
-    if is_json and "client_errors" in fields:
-        return findings
-    return [_upgrade_lost_update_rule(finding) for finding in findings]
+def upgrade_findings(result: Mapping[str, Any]) -> list[Finding]:
+    """Takes a run.json, or a result in a journal. Raises `msgspec.ValidationError`."""
+    if not result.get("findings"):
+        reasons = msgspec.convert(result.get("reasons") or [], list[str])
+        return parse_legacy_failure_messages(reasons, str(result.get("outcome") or ""))
+    findings = list(map(_upgrade_missed_criterion, msgspec.convert(result["findings"], list[Finding])))
+    # A result with the field "client_errors" is recent enough to use the current names of anomalies.
+    return findings if "client_errors" in result else list(map(_upgrade_lost_update_rule, findings))
 
 
 def _upgrade_missed_criterion(finding: Finding) -> Finding:

@@ -9,14 +9,11 @@ from itertools import combinations
 import pytest
 
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
-from splitbrain.harness.analysis.legacy_results import (
-    load_stored_findings,
-    parse_legacy_failure_messages,
-)
 from splitbrain.harness.diagnosis.earlier_formats import migrate_legacy_failure_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
+from splitbrain.harness.migrations.findings import parse_legacy_failure_messages, upgrade_findings
 from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
 
 STALE_READ_REASON = (
@@ -293,7 +290,7 @@ def test_old_reason_converts_to_a_failure_with_check_and_kind(reason: str, failu
 
 def test_old_interrupted_run_gets_an_interrupted_finding() -> None:
     for reason, check in (("interrupted before the end", "interrupted"), (STALE_READ_REASON, "history")):
-        assert [finding.check for finding in load_stored_findings({"reasons": [reason]})] == [check]
+        assert [finding.check for finding in upgrade_findings({"reasons": [reason]})] == [check]
 
 
 def test_old_lost_update_between_transactions_becomes_missed_update() -> None:
@@ -303,7 +300,7 @@ def test_old_lost_update_between_transactions_becomes_missed_update() -> None:
         {**stored, "evidence": "Not snapshot-isolation: lost-update (1)."},
         {**stored, "evidence": "Read by process 1"},
     ]
-    assert [finding.rule for finding in load_stored_findings({"findings": findings})] == [
+    assert [finding.rule for finding in upgrade_findings({"findings": findings})] == [
         "missed-update",
         "lost-update",
     ]
@@ -311,7 +308,7 @@ def test_old_lost_update_between_transactions_becomes_missed_update() -> None:
 
 def test_findings_of_a_current_run_are_loaded_unchanged() -> None:
     finding = {"outcome": "violation", "check": "history", "rule": "lost-update", "evidence": "Not durable."}
-    (loaded,) = load_stored_findings({"findings": [finding], "client_errors": []})
+    (loaded,) = upgrade_findings({"findings": [finding], "client_errors": []})
     assert loaded.rule == "lost-update"
 
 
@@ -330,4 +327,4 @@ def test_findings_of_a_current_run_are_loaded_unchanged() -> None:
 def test_missed_criterion_of_an_earlier_release_is_about_depth_by_its_name(subject, evidence, is_about_depth) -> None:
     finding = {"outcome": "inconclusive", "check": "requirement", "subject": subject, "evidence": evidence}
     for stored in ({"findings": [finding], "client_errors": []}, {"reasons": [f"not earned: {subject}: {evidence}"]}):
-        assert [each.is_about_depth for each in load_stored_findings(stored)] == [is_about_depth]
+        assert [each.is_about_depth for each in upgrade_findings(stored)] == [is_about_depth]

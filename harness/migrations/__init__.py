@@ -1,0 +1,1 @@
+"""Converts what earlier releases have stored. Nothing else knows an earlier format, and only loaders call it."""
