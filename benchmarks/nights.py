@@ -23,7 +23,6 @@ from benchmarks.figures import format_failure_rate
 from benchmarks.scripted_stores import PLAN, REQUESTS, TRIGGERS, VARIED, Bug, draw_schedule, draw_store, name_faults
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.observations import MAX_EARLIER_NIGHTS, TargetObservations, collect_observations
@@ -34,6 +33,7 @@ from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan, SearchChoices, make_plan
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.evidence import learn_failures
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run_result import make_run_result

@@ -24,13 +24,7 @@ from splitbrain.harness.campaigns.bug_detection_stats import (
     read_bug_detection_stats,
 )
 from splitbrain.harness.diagnosis.findings import convert_violations_to_failure_records
-from splitbrain.harness.driver.scenario import (
-    Scenario,
-    build_replay_scenario,
-    decode_scenario,
-    encode_scenario,
-    generate_scenario,
-)
+from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.export import (
     ExportResult,
     convert_scenario_for_real_cluster,
@@ -38,6 +32,7 @@ from splitbrain.harness.failures.export import (
 )
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults
 from splitbrain.harness.outcome import Check, Outcome

@@ -164,6 +164,18 @@ ALLOWED_CYCLIC_IMPORTS = {
 }
 
 ADAPTER_FILES = {adapter.file for adapter in SHIPPED_ADAPTERS.values()}
+LOADERS = {
+    "campaigns.compare.comparison_file",  # compare.json
+    "campaigns.failure_groups",  # findings.json
+    "campaigns.history.nights",  # summary.md
+    "campaigns.known_failures",  # known.toml
+    "campaigns.matrix",  # regressions.toml
+    "campaigns.progress_journal",  # campaign.json and runs.jsonl
+    "failures.scenario_file",  # scenario.json
+    "reports.run_loader",  # cluster.jsonl and faults.jsonl
+    "reports.stored_run",  # run.json
+    "runner.run_log_file",  # run-log.json.gz
+}
 MAX_FUNCTION_LINES = 70
 MAX_SUMMARY_LENGTH = 130
 
@@ -230,6 +242,26 @@ def test_checks_of_liveness_and_crashes_know_nothing_of_the_review() -> None:
         and any(name.startswith("harness.analysis.review.") for name, _ in imported_product_modules(module))
     }
     assert users == {"analyze", "live_rules", "durability", "stale_read_roles"}
+
+
+def test_only_loaders_import_the_converters_of_earlier_formats() -> None:
+    users = {
+        module.name.removeprefix("harness.")
+        for module in product_modules()
+        if not module.name.startswith("harness.migrations")
+        and any(name.startswith("harness.migrations") for name, _ in imported_product_modules(module))
+    }
+    # `aliases` acts only on the request of the loaders of marks and scenarios, which reaches a run in its plan.
+    assert users == {*LOADERS, "analysis.aliases"}
+
+
+def test_only_the_converters_have_names_for_one_release() -> None:
+    problems = [
+        module.relative_path
+        for module in product_modules()
+        if not module.name.startswith("harness.migrations") and re.search(r"_in_\d_\d", module.path.read_text())
+    ]
+    assert problems == []
 
 
 def test_only_the_run_log_changes_the_schedule() -> None:

@@ -7,16 +7,15 @@ from its first fatal line to the end of its process (`harness/nodes/crash_start.
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import filterfalse
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.crash_signatures import name_crash, name_exit
-from splitbrain.harness.analysis.released_signatures import drop_rust_backtraces
 from splitbrain.harness.diagnosis.lowered import SkippedCheck
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.crash_kinds import FAILED_ASSERTION, find_exit_signal
@@ -24,7 +23,8 @@ from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, read_errors
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.log_scanner import LogError, scan_log
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
-from splitbrain.harness.nodes.error_lines import CRASH_LINE, is_mild
+from splitbrain.harness.nodes.crashes.runtimes import rust
+from splitbrain.harness.nodes.error_lines import CRASH_LINE, TAIL_LINES, is_mild
 from splitbrain.harness.nodes.log_times import LogTimeIndex
 from splitbrain.harness.nodes.output import OutputSpan, find_lead_in, find_whole_line, quote_exit
 from splitbrain.harness.outcome import Check
@@ -38,7 +38,6 @@ class CrashFacts(msgspec.Struct, frozen=True, kw_only=True):
     kind: CrashKind
     message: str  # shortened, for display
     name: str = ""  # its signature, without the check
-    former_names: tuple[str, ...] = ()  # and messages, which a user's patterns may date from
     line: str = ""  # that `message` quotes
     lead_in: str = ""  # the lines before the message that belong to the crash
     errors: tuple[str, ...] = ()  # those that were logged just before it; in a log, only those under a fault
@@ -87,7 +86,7 @@ class LoggedCrash(NamedTuple):
 def read_exit(log: RunLog, recorded: RecordedExit) -> Exit:
     event, crash = recorded.event, read_crash(recorded.event.fields)
     fields, code = event.fields, event.fields.get("code")
-    last_lines = drop_rust_backtraces(fields).get("last_lines", [])
+    last_lines = _list_last_lines(fields)
     last_lines = [*filterfalse(is_mild, last_lines[:-1]), *last_lines[-1:]]
     assertion = get_store_specific_checks(log.plan.system).classify_exit(code, last_lines)
     fails_fast, at_start = fields.get("fails_fast", False), fields.get("at_start")
@@ -99,7 +98,6 @@ def read_exit(log: RunLog, recorded: RecordedExit) -> Exit:
         kind=CrashKind.ASSERTION if assertion else crash.kind,
         message=quote_exit(fields),
         name=name_exit(crash, code),
-        former_names=(name_exit(crash.as_in_1_2(), code), name_exit(crash.as_in_1_3(), code), *crash.gist_in_1_3),
         line=find_whole_line(fields),
         lead_in=find_lead_in(fields),
         errors=tuple(line for stream in fields.get("output", ()) for line in stream.get("errors", ())),
@@ -113,6 +111,14 @@ def read_exit(log: RunLog, recorded: RecordedExit) -> Exit:
         exposed_to=fields.get("exposed_to", ()),
     )
     return Exit(crash, facts, assertion)
+
+
+def _list_last_lines(fields: Mapping[str, Any]) -> list[str]:
+    """A backtrace of Rust would displace the panic's message."""
+    output = fields.get("output", ())
+    if any("stack backtrace:" in stream["lines"] for stream in output):
+        return rust.drop_backtraces(output[0]["lines"])[-TAIL_LINES:]
+    return list(fields.get("last_lines", ()))
 
 
 def check_logs(log: RunLog) -> list[LoggedCrash]:
@@ -143,7 +149,6 @@ def _scan_span(log: RunLog, logs: NodeLogs, node: str, span: OutputSpan) -> Iter
             kind=error.crash.kind,
             message=error.crash.message,
             name=name_crash(error.crash),
-            former_names=(name_crash(error.crash.as_in_1_2()),),
             line=error.line,
             errors=tuple(read_errors(span.path, recent_offset, error.offset) if span.exposed_to else ()),
             process=span.process,

@@ -20,4 +20,4 @@ def list_logged_steps(log: RunLog) -> list[FaultStep]:
         if recorded := faults.get(progress.fault):
             recorded.resolved.update(progress.resolved)
             recorded.phases.append(FaultPhaseRecord(progress.phase, progress.at, progress.evidence))
-    return decode_steps(faults.values(), log.plan.topology.node_ids)
+    return decode_steps(faults.values())

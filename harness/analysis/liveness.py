@@ -28,6 +28,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.clients.adapter_bugs import PROGRAMMING_ERROR_ADVICE
+from splitbrain.harness.analysis.aliases import add_outage_aliases
 from splitbrain.harness.analysis.late_recoveries import list_unconfirmed_recoveries
 from splitbrain.harness.analysis.outages import Extent, Outage
 from splitbrain.harness.analysis.service import Reply, ServiceLog, find_last_answer_ns
@@ -39,9 +40,8 @@ from splitbrain.harness.analysis.slumps import (
     describe_most_frequent_error,
 )
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.diagnosis.error_signature import compute_error_signatures, error_signature
+from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.nodes.error_lines import ANSI_COLOUR_CODE, NETWORK_ERROR, is_routine_warning
@@ -201,19 +201,7 @@ def _make_reads_finding(log: RunLog, node: str, *, is_of_keys: bool) -> Finding:
     name = "" if TRANSPORT_ERROR.search(error) or count < MIN_NAMING_SHARE * len(failed) else error_signature(error)
     finding = _make_finding("reads", [*lines, _describe_wait(log, "reads")])
     finding = replace(finding, part="/".join(filter(None, [extent, name])), node=quoted_node)
-    return _add_released_names(finding, [line for _, line in logged])
-
-
-def _add_released_names(finding: Finding, logged: Sequence[str]) -> Finding:
-    """Release 1.3 named it after the nodes' first error that is not routine. Earlier ones took the first of all."""
-    line = min(logged, key=is_routine_warning, default="")
-    part = "" if is_routine_warning(line) else compute_error_signatures(line).current
-    first = compute_error_signatures(logged[0] if logged else "")
-    return replace(
-        finding,
-        signature_in_1_3=compute_finding_signature(replace(finding, part=part)),
-        earlier_error=first.earlier if first.current == part else first.current,
-    )
+    return add_outage_aliases(log.plan, finding, [line for _, line in logged])
 
 
 def _list_errors_of_unresponsive_nodes(log: RunLog) -> list[tuple[str, str]]:

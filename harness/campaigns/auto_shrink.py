@@ -9,11 +9,12 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus, judge_sightings
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket, FailureGroup
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
+from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.driver.scenario import encode_scenario
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.shrink.simulated import ShrinkEnd, shrink_simulated_run
 from splitbrain.harness.failures.shrink.simulated_experiment import record_experiment_from_shrinking
 from splitbrain.harness.util.errors import UsageError

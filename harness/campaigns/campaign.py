@@ -66,6 +66,7 @@ from splitbrain.harness.clusters.budget import read_users_budget
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.marks import KnownFailure, list_alias_namings
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, create_results_dir, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
@@ -271,9 +272,10 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
     return report
 
 
-def _build_comparison_spec(cell: Cell, folder: Path) -> ComparisonSpec:
+def _build_comparison_spec(cell: Cell, folder: Path, known: Sequence[KnownFailure] = ()) -> ComparisonSpec:
     """Returns the settings for comparing the build under test with the baseline build named in `cell.against`."""
     plan = replace(make_comparison_plan(cell.plan), out=str(folder / COMPARISONS_FOLDER))
+    plan = replace(plan, alias_namings=list_alias_namings(known))
     return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_performance_limits(cell.limit))
 
 
@@ -298,7 +300,7 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
         progress.print_message(f"comparing {format_campaign_configuration_label(cell.plan)} with {cell.against}")
         try:
             write_campaign_outputs(unfinished)
-            spec = _build_comparison_spec(cell, report.folder)
+            spec = _build_comparison_spec(cell, report.folder, report.known)
             comparison = compare_builds(spec, progress, find_new_failures=partial(find_new_failures, cell_index))
         except (KeyboardInterrupt, ClusterError, UsageError, ResultsWriteError, OSError) as error:
             progress.print_message(f"the comparison did not finish: {str(error) or 'interrupted'}")

@@ -27,7 +27,6 @@ from splitbrain.harness.campaigns.history.records import BrokenBuild, Combinatio
 from splitbrain.harness.campaigns.history.states import FailureState
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
 from splitbrain.harness.campaigns.jobs import summarize_run_for_campaign
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.observations import (
     TargetObservations,
@@ -41,6 +40,7 @@ from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
 from splitbrain.harness.diagnosis.findings import worst_outcome
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Outcome

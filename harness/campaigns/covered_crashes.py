@@ -20,10 +20,9 @@ from itertools import zip_longest
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import TargetSighting
-from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
-from splitbrain.harness.diagnosis.signatures import BUILD, drop_offsets, has_message, parse_signature
+from splitbrain.harness.diagnosis.marks import MARK_FORMAT, KnownFailure
+from splitbrain.harness.diagnosis.signatures import BUILD, parse_signature
 from splitbrain.harness.outcome import Check
 
 MAX_NAMED_CRASHES = 3
@@ -36,8 +35,7 @@ def add_covered_crashes(
     covered: dict[KnownFailure, list[TargetSighting]] = {}
     for group in (*groups, *(group for campaign in earlier for group in campaign.groups)):
         for sighting in group.sightings:
-            was_renamed = sighting.failure.former_signatures or sighting.failure.signature_in_1_3
-            for entry in sighting.find_entries(known) if was_renamed else ():
+            for entry in sighting.find_entries(known) if _can_be_told_apart(sighting) else ():
                 covered.setdefault(entry, []).append(sighting)
     result = []
     for group in groups:
@@ -52,18 +50,19 @@ def add_covered_crashes(
     return result
 
 
+def _can_be_told_apart(sighting: TargetSighting) -> bool:
+    """The signature of a crash in an earlier night may be one by other rules, and so differ for no other reason."""
+    is_crash = parse_signature(sighting.failure.signature).rule in {Check.EXIT, Check.LOG, Check.ASSERTION}
+    return len(sighting.failure.all_signatures) > 1 or (is_crash and sighting.mark_format == MARK_FORMAT)
+
+
 def _warn_of_several(entry: KnownFailure, seen: Sequence[TargetSighting]) -> str | None:
-    names = list(dict.fromkeys(f'"{parse_signature(each.failure.signature).error or "no message"}"' for each in seen))
-    if entry.knows_sites:  # Offsets tell crashes apart only within one build.
-        split: set[str] = set()  # today's names of what an earlier release called one failure
-        if entry.effective_format is MarkFormat.CRASH_SITES and has_message(entry.signature):
-            renamed = (each.failure.signature for each in seen if each.failure.signature_in_1_2)
-            split = {f'"{drop_offsets(parse_signature(signature).error)}"' for signature in renamed}
-        if any(each.failure.signature_in_1_3 == entry.signature for each in seen):
-            split = set(names)
-        builds = (build for each in seen for build in BUILD.findall(each.failure.signature))
-        by_build = ([name for name in names if build in name] for build in dict.fromkeys(builds))
-        names = max([sorted(split), *by_build], key=len)
+    errors = [parse_signature(each.failure.signature).error for each in seen]
+    builds = (build for each in seen for build in BUILD.findall(each.failure.signature))
+    # Offsets tell crashes apart only within one build.
+    by_build = ([error for error in errors if build in error] for build in dict.fromkeys(builds))
+    candidates = entry.list_merged_errors([each.failure for each in seen]), *by_build
+    names = [f'"{error or "no message"}"' for error in max(map(dict.fromkeys, candidates), key=len)]
     if len(names) < 2:
         return None
     kind = "outages" if parse_signature(entry.signature).rule == Check.LIVENESS else "crashes"

@@ -11,10 +11,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus, judge_sightings
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.spec import CHAOS
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.failures.experiment import (
     EXPERIMENT_BUDGET_SHARE,

@@ -5,11 +5,11 @@ Later campaigns, `splitbrain triage` and the web pages read this summary.
 
 from __future__ import annotations
 
-import itertools
 import re
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -17,37 +17,29 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.history.records import BrokenBuild, CombinationRuns, ComparedBuilds
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.rates import Sample, find_rises, list_setups_without_rate
-from splitbrain.harness.campaigns.sightings import (
-    GroupStatus,
-    Target,
-    TargetSighting,
-    are_unexplained,
-    judge_sightings,
-    omit_secret_settings,
-)
+from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
-from splitbrain.harness.diagnosis.earlier_formats import (
-    migrate_legacy_failure_signature,
-    migrate_legacy_failure_signatures,
-)
 from splitbrain.harness.diagnosis.failure import name_failure
-from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.migrations.decoding import decode_versioned
+from splitbrain.harness.migrations.nights import upgrade_summary
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.run_dir import CAMPAIGN_SUMMARY_FILE
-from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count, join_with_and
 
 METADATA_FILE = "campaign.json"
 JOURNAL_FILE = "runs.jsonl"
 SUMMARY_FILE = CAMPAIGN_SUMMARY_FILE
+SUMMARY_VERSION = 2
 COMPARISONS_FOLDER = "compared"
 NIGHT_FOLDER = re.compile(r"(.+)-\d{8}T\d{6}Z(?:-\d+)*")  # with the name of its campaign
 MAX_TITLE_LENGTH = 200
 MAX_LAST_WORDS = 8
+
+Part = TypeVar("Part")
 
 
 class CampaignOutline(msgspec.Struct, frozen=True):
@@ -199,29 +191,17 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     commit_ranges: list[CommitRange] = []  # from the builds of the night before
     broken_builds: list[BrokenBuild] = []
     ended: bool = True  # If not, this was derived from the night's journal, and has no groups.
+    version: int = SUMMARY_VERSION
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
-    """Reads a campaign's summary, and converts failure labels from earlier releases to the current format.
-
-    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
-    """
-    summary = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
-    groups = []
-    for group in summary.groups:
-        signature, *others = migrate_legacy_failure_signatures(group.all_signatures)
-        build_signatures = [(build, migrate_legacy_failure_signature(name)) for build, name in group.build_signatures]
-        current = replace(group, signature=signature, other_signatures=others, build_signatures=build_signatures)
-        groups.append(replace(current, sightings=group.sightings or list(_infer_sightings(current))))
-    return replace(summary, groups=groups, folder=folder.name)
+    """Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed."""
+    return replace(read_summary_file(folder, CampaignSummary), folder=folder.name)
 
 
-def _infer_sightings(group: GroupSummary) -> Iterator[TargetSighting]:
-    """Earlier releases stored the fixed settings only in the build's name, and at first not which build had what."""
-    for build, signature in group.build_signatures or itertools.product(group.builds, group.all_signatures):
-        prefix, name = parse_signature(signature)
-        settings = hide_secrets_in_options(re.split(r" (?=[^\s=]+=)", build)[1:])
-        yield Target(build, prefix, omit_secret_settings(settings)).make_sighting(name, None)
+def read_summary_file(folder: Path, part: type[Part]) -> Part:
+    """Reads a part of the findings.json of any release. Raises the same errors."""
+    return decode_versioned((folder / SUMMARY_FILE).read_bytes(), part, SUMMARY_VERSION, upgrade_summary)
 
 
 def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Sequence[Sample] = ()) -> GroupSummary:

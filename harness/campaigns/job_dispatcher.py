@@ -19,7 +19,7 @@ from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
 from splitbrain.harness.campaigns.experiments import compute_reserved_seconds
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, can_retry, is_interrupted_without_failure
-from splitbrain.harness.campaigns.known_failures import KnownFailure, add_current_signatures, read_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, Journal, read_journal
@@ -27,6 +27,7 @@ from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_jour
 from splitbrain.harness.campaigns.scheduler import Scheduler, make_job_to_rerun_failing_seed
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.diagnosis.marks import KnownFailure, add_current_signatures, list_alias_namings
 from splitbrain.harness.diagnosis.observation import collect_signatures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
@@ -295,7 +296,7 @@ class JobDispatcher:
             for record in records
         ]
         expected, errors = sorted(collect_signatures(observations)), list_standstill_errors(observations, known)
-        job = replace(job, plan=replace(job.plan, job_key=job.key))
+        job = replace(job, plan=replace(job.plan, job_key=job.key, alias_namings=list_alias_namings(self._marks)))
         job = replace(job, known=known, expected=tuple(expected), standstill_errors=errors)
         self._pool.submit_job(replace(job, stops_at_anomaly=should_stop_at_anomaly(observations)))
 

@@ -198,9 +198,10 @@ def run_test_for_build_comparison(
 
 
 def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """Runs the test case that is saved in a scenario file. `plan` supplies only the seed, the folder and the job."""
+    """Runs the test case that is saved in a scenario file. `plan` supplies the seed, the folder and the job."""
     scenario = load_run_or_scenario_to_replay(Path(), file).scenario
     scenario_plan = replace(scenario.plan, seed=plan.seed, out=plan.out, name=plan.name, job_key=plan.job_key)
+    scenario_plan = replace(scenario_plan, alias_namings=plan.alias_namings)  # The marks judge it.
     command = shlex.join([PROGRAM, "replay", file, "--cluster", scenario_plan.cluster])
     return run_scenario(replace(scenario, plan=scenario_plan), progress, argv, command)
 

@@ -6,12 +6,11 @@ import re
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.earlier_formats import RECOVERY_STEPS, migrate_legacy_failure_signature
-from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.diagnosis.signatures import RECOVERY_STEPS, parse_signature
 from splitbrain.harness.reports.text.findings import NODE_ROLE_PHRASES
 from splitbrain.harness.reports.text.rules import RULE_DESCRIPTIONS
 from splitbrain.harness.search.fault_conditions import list_fault_condition_names
@@ -23,7 +22,7 @@ MAX_WRONG_LETTERS = 2
 
 def find_typos_in_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
     """Yields a warning for each likely typo in the list of known failures, such as a misspelled rule or node role."""
-    for signature in sorted({signature for entry in known for signature in _list_spellings(entry)}):
+    for signature in sorted({signature for entry in known for signature in entry.spellings}):
         if problem := _find_flaw(signature):
             yield f"the known signature {signature!r} can never match: {problem}"
 
@@ -31,13 +30,6 @@ def find_typos_in_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
 def find_typos_by_runs(known: Sequence[KnownFailure], nights: Sequence[TargetObservations]) -> Iterator[str]:
     yield from _find_near_misses(known, nights)
     yield from _find_unknown_conditions(known, nights)
-
-
-def _list_spellings(entry: KnownFailure) -> Iterator[str]:
-    """A misspelled signature can pass for a phrase of release 0.2, whose conversion would hide the typo."""
-    for name in (entry.signature, *entry.also):
-        is_current = entry.knows_sites or ("/" in name and " " not in parse_signature(name).rule)
-        yield name if is_current else migrate_legacy_failure_signature(name)
 
 
 def _find_flaw(signature: str) -> str | None:

@@ -19,13 +19,14 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
-from splitbrain.harness.campaigns.known_failures import NO_EVIDENCE, KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.observations import TargetObservations, drop_nights_after_fix, learn_from_nights
 from splitbrain.harness.campaigns.rates import Sample, find_rises, update_rates
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
-from splitbrain.harness.diagnosis.earlier_formats import MarkFormat, choose_mark_format
 from splitbrain.harness.diagnosis.failure import Match, list_other_forms, needs_conditions
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
+
+NO_EVIDENCE = "none yet for further conditions"
 
 
 class Marker:
@@ -84,9 +85,7 @@ class Marker:
             today = dt.datetime.now(dt.UTC).date()
             entry = entry.with_conditions(entry.conditions)
             entry = replace(entry, status=TriageStatus.FIXED, also=also, since=today, nodes=(), rates=())
-            entry = replace(
-                entry, unexplained=False, format=entry.effective_format if entry.unexplained else entry.format
-            )
+            entry = entry.as_proven()
         self._store(position, entry)
 
     def narrow_marks(self, *, include_unmarked: bool) -> None:
@@ -193,7 +192,7 @@ def narrow_entry(entry: KnownFailure, nights: Iterable[TargetObservations]) -> K
         if support.condition in entry.open_conditions:
             evidence = (*(line for line in entry.evidence if line != NO_EVIDENCE), support.describe())
             conditions = ConditionSet.of((*entry.conditions, support.condition))
-            entry = replace(entry, evidence=evidence).with_conditions(conditions, entry.seen_with)
+            entry = replace(entry, evidence=evidence, lacks_evidence=False).with_conditions(conditions, entry.seen_with)
     return entry
 
 
@@ -218,10 +217,10 @@ def _make_entry(
         note=next((old.note for old in withdrawn if old.note), ""),
         # The example command omits the path to `splitbrain`, which may differ on other users' machines.
         example=f"splitbrain {group.command.partition(' ')[2]}" if group.command else "",
-        format=min(map(_choose_format, sightings)),
+        format=min(sighting.mark_format for sighting in sightings),
     )
     if withdrawn and status == TriageStatus.FIXED:  # It must not come back wherever it was known.
-        entry = replace(entry, evidence=withdrawn[0].evidence)
+        entry = replace(entry, evidence=withdrawn[0].evidence, lacks_evidence=withdrawn[0].lacks_evidence)
         entry = entry.with_conditions(reduce(ConditionSet.widen, (old.conditions for old in withdrawn)))
         return reduce(_widen_entry, sightings, entry)
     return _limit_to_fixed_settings(entry, sightings) if entry.is_unconditional else entry
@@ -237,13 +236,6 @@ def _needs_unexplained_entry(group: GroupSummary, sighting: TargetSighting, stat
     return sighting.failure.is_unexplained and status == TriageStatus.KNOWN and not _list_planted_builds(group)
 
 
-def _choose_format(sighting: TargetSighting) -> MarkFormat:
-    failure = sighting.failure
-    if failure.is_unexplained:  # No earlier release has named it.
-        return MarkFormat.CRASH_SITES
-    return choose_mark_format(failure.signature, failure.former_signatures, failure.signature_in_1_2)
-
-
 def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSighting]) -> KnownFailure:
     fixed = ConditionSet(tuple(sorted({setting for sighting in sightings for setting in sighting.target.settings})))
     for sighting in sightings:  # A setting goes if a run that left it open failed with yet another value.
@@ -251,7 +243,7 @@ def _limit_to_fixed_settings(entry: KnownFailure, sightings: Sequence[TargetSigh
     seen_with = reduce(ConditionSet.widen, (sighting.failure.conditions for sighting in sightings))
     sizes = {sighting.target.nodes for sighting in sightings}
     nodes = tuple(sorted(sizes)) if all(sizes) and entry.status == TriageStatus.KNOWN else ()
-    return replace(entry, evidence=(NO_EVIDENCE,), nodes=nodes).with_conditions(fixed, seen_with)
+    return replace(entry, evidence=(NO_EVIDENCE,), lacks_evidence=True, nodes=nodes).with_conditions(fixed, seen_with)
 
 
 def _widen_entry(entry: KnownFailure, sighting: TargetSighting) -> KnownFailure:

@@ -36,11 +36,12 @@ from splitbrain.harness.failures.scenario_paths import rebase_file_paths
 from splitbrain.harness.faults.admin.version import UPGRADE_KIND, VERSION
 from splitbrain.harness.faults.catalog import expand_short_fault_name, parse_fault_type_from_name
 from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
+from splitbrain.harness.migrations.plans import find_moved_adapter
+from splitbrain.harness.migrations.regressions import was_added_by_keep
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.revision_simulator import is_build_from_other_git_revision
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
-from splitbrain.harness.util.text_files import read_user_text
 
 MAX_JOBS = 100_000
 # With `seeds = "fresh"`, a test configuration gets a new range of consecutive seeds in every campaign. This is the size
@@ -50,7 +51,6 @@ FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
 SETTINGS_SEPARATOR = re.compile(r",\s*(?=[^,=]+=)")
 FRESH_SEEDS_PER_SIMULATED_JOB = 50
-MATRIX_HEADER = re.compile(r"(?m)^\s*\[\[\s*matrix\s*\]\](.*)")
 
 
 class Cell(msgspec.Struct, frozen=True):
@@ -181,8 +181,10 @@ def _generate_cells(
     for index, matrix in enumerate(campaign.matrix):
         version = matrix.schedule_version
         if version is msgspec.UNSET:
-            is_kept = isinstance(matrix.seeds, tuple) and (are_regressions or _was_added_by_keep(matrix, file, index))
-            version = 1 if is_kept else SCHEDULE_VERSION  # `keep` has written no version up to release 1.2.
+            is_kept = isinstance(matrix.seeds, tuple) and (
+                are_regressions or was_added_by_keep(matrix.seeds, file, index)
+            )
+            version = 1 if is_kept else SCHEDULE_VERSION
         for plan in _expand_matrix(matrix, file.parent):
             yield _make_cell_with_seeds(matrix, select_schedule_version(plan, version), folder_name)
 
@@ -190,12 +192,6 @@ def _generate_cells(
 def select_schedule_version(plan: Plan, version: int) -> Plan:
     """Only named faults have one."""
     return replace(plan, schedule_version=version) if plan.faults and CHAOS not in plan.faults else plan
-
-
-def _was_added_by_keep(matrix: Matrix, file: Path, index: int) -> bool:
-    """`keep` writes one seed, and the failure's signature as a comment."""
-    headers = MATRIX_HEADER.findall(read_user_text(file)) if len(matrix.seeds) == 1 and file.is_file() else []
-    return index < len(headers) and headers[index].startswith(" # ")
 
 
 def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
@@ -223,7 +219,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
         matrix.systems, matrix.builds, matrix.settings, matrix.clusters, all_workloads, all_faults
     ):
         plan = Plan(
-            system=rebase_file_paths(system, base, Path()),
+            system=rebase_file_paths(find_moved_adapter(system, base), base, Path()),
             cluster=cluster,
             faults=tuple(map(expand_short_fault_name, _split_comma_list(faults))),
             role_counts=node_counts.by_role,

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE, list_earlier_campaign_folders
+from splitbrain.harness.campaigns.failure_groups import list_earlier_campaign_folders, read_summary_file
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
@@ -61,7 +61,7 @@ def _list_observations_of_cell(results: CampaignResults, cell_index: int) -> Ite
 
 def read_observations(folder: Path) -> list[TargetObservations]:
     try:
-        return msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=_StoredObservations).observations
+        return read_summary_file(folder, _StoredObservations).observations
     except JSON_READ_ERRORS:
         return []
 

@@ -7,22 +7,22 @@ version 1 kept both in `campaign.json`. A campaign in that format can still be r
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
 from splitbrain.harness.campaigns.jobs import JobResult, format_failures
-from splitbrain.harness.campaigns.matrix import Cell, select_schedule_version
-from splitbrain.harness.diagnosis.signatures import select_failures
-from splitbrain.harness.migrations.findings import upgrade_findings
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.migrations.decoding import decode_upgraded, decode_versioned, read_version
+from splitbrain.harness.migrations.nights import upgrade_campaign_metadata, upgrade_job_result
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, JSON_READ_ERRORS, write_atomically
 
-METADATA_VERSION = 2
+METADATA_VERSION = 3  # It is that of the journal too.
+READABLE_VERSIONS = (2, METADATA_VERSION)
 
 
 class CampaignMetadata(msgspec.Struct, frozen=True):
@@ -63,13 +63,10 @@ def read_campaign_metadata(folder: Path) -> CampaignMetadata | None:
     """Returns the metadata in a campaign's folder, or None if it is missing, damaged, or from another version."""
     try:
         content = (folder / METADATA_FILE).read_bytes()
-        metadata = msgspec.json.decode(content, type=CampaignMetadata)
+        metadata = decode_versioned(content, CampaignMetadata, METADATA_VERSION, upgrade_campaign_metadata)
     except JSON_READ_ERRORS:
         return None
-    if b'"schedule_version":' not in content:  # Releases up to 1.2 had only version 1.
-        cells = (replace(cell, plan=select_schedule_version(cell.plan, 1)) for cell in metadata.cells)
-        metadata = replace(metadata, cells=tuple(cells))
-    return metadata if metadata.version == METADATA_VERSION else None
+    return metadata if metadata.version in READABLE_VERSIONS else None
 
 
 def write_campaign_metadata(folder: Path, metadata: CampaignMetadata) -> None:
@@ -79,34 +76,26 @@ def write_campaign_metadata(folder: Path, metadata: CampaignMetadata) -> None:
 
 def read_journal(folder: Path) -> Iterator[JobResult]:
     """Yields the results of a campaign's finished jobs, in the order in which they finished."""
+    decode = _choose_journal_decoder(folder)
     with contextlib.suppress(FileNotFoundError), (folder / JOURNAL_FILE).open("rb") as file:
         for line in file:
             try:
-                result = msgspec.json.decode(line, type=JobResult)
+                result = decode(line)
             except JSON_DECODE_ERRORS:
                 # A kill or a power cut can leave a line half written. The line is skipped, so its job runs again.
                 continue
             if result.record.run:
                 # The journal has absolute paths, but the campaign's folder may have been moved since.
                 result.record.run = str(folder / Path(result.record.run).name)
-            _upgrade_legacy_job_result(result)
             yield result
 
 
-def _upgrade_legacy_job_result(result: JobResult) -> None:
-    """Converts a result from an earlier release, which described each failure only by a message.
-
-    The structured details and the short label of each failure are derived from that message.
-    """
-    if result.record.outcome != Outcome.PASS:
-        result.record.findings = upgrade_findings(msgspec.to_builtins(result.record))
-    for row in result.rows:
-        if row.outcome == Outcome.VIOLATION and not row.signatures:
-            reasons = format_failures(
-                select_failures(upgrade_findings({"outcome": row.outcome, "reasons": row.reasons}))
-            )
-            row.signatures = tuple(reasons)
-            row.reasons = tuple(dict.fromkeys([*reasons.values(), *row.reasons]))
+def _choose_journal_decoder(folder: Path) -> Callable[[bytes], JobResult]:
+    with contextlib.suppress(*JSON_READ_ERRORS):
+        if read_version((folder / METADATA_FILE).read_bytes()) >= METADATA_VERSION:
+            return msgspec.json.Decoder(JobResult).decode
+    upgrade = partial(upgrade_job_result, format_failures=format_failures)
+    return partial(decode_upgraded, record=JobResult, upgrade=upgrade)
 
 
 class Journal:

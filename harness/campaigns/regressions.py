@@ -27,7 +27,6 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.secrets.references import hide_secrets_in_arguments
 from splitbrain.harness.util.stats import DEFAULT_RUNS_TO_REPRODUCE, runs_needed_to_reproduce
-from splitbrain.harness.util.text import format_toml_value
 from splitbrain.harness.util.text_files import read_user_text
 
 REGRESSIONS_FILE = "regressions.toml"
@@ -98,6 +97,8 @@ def save_failure_as_regression_test(source: Path, file: Path) -> str:
     Raises:
         UsageError: The run did not fail or cannot be read, or the file cannot be written.
     """
+    from splitbrain.harness.util.toml_tables import format_table
+
     text, campaign = REGRESSIONS_HEADER, Campaign("")
     if file.exists():
         campaign, text = read_campaign(file), read_user_text(file)
@@ -112,9 +113,7 @@ def save_failure_as_regression_test(source: Path, file: Path) -> str:
         if table in (*tables, *campaign.matrix, *campaign.scenario):
             return ""
         # The comment may quote a node's output. It is escaped because TOML forbids control characters in comments.
-        lines = [f"[[{entry.table}]] # {escape_single_line(entry.comment)}"]
-        lines += [f"{key} = {format_toml_value(value)}" for key, value in entry.values.items()]
-        added_text = "\n".join(lines) + "\n"
+        added_text = format_table(entry.table, entry.values, escape_single_line(entry.comment))
         write_atomically(file, f"{text.rstrip()}\n\n{added_text}")
     except OSError as error:
         raise UsageError(f"cannot write {file}: {error.strerror}") from error

@@ -23,12 +23,12 @@ from splitbrain.harness.campaigns.config import Campaign, Retention
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER, METADATA_FILE, list_campaign_folders
 from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.nights import read_night
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.output.failure_pages import list_example_runs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.clusters.output_masking import mask_folder
 from splitbrain.harness.diagnosis.failure import name_failure
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import FOLDER_TIME_FORMAT

@@ -18,14 +18,14 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.failure_groups import SUMMARY_FILE
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
 from splitbrain.harness.campaigns.rates import JudgedRun, Sample, find_rises
-from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import CHAOS
+from splitbrain.harness.diagnosis.conditions import omit_secret_settings
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.search.chaos_planner import PLANNER_VERSION
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.workloads.generator import GENERATOR_VERSION

@@ -10,25 +10,16 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.campaigns.known_failures import (
-    KnownFailure,
-    TriageStatus,
-    find_deciding_entries,
-)
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.earlier_formats import (
-    compute_earlier_finding_signature,
-    migrate_legacy_failure_signature,
-)
+from splitbrain.harness.diagnosis.conditions import ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import MARK_FORMAT, KnownFailure, TriageStatus, find_deciding_entries
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import (
     compute_finding_signature,
     parse_signature,
 )
-from splitbrain.harness.util.secrets.references import REFERENCE
 from splitbrain.harness.util.text import join_with_and
 
 
@@ -64,7 +55,7 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the failures that its search should avoid, without their prefix."""
         failures = []
         for entry in known:
-            prefix, name = parse_signature(migrate_legacy_failure_signature(entry.signature))
+            prefix, name = parse_signature(entry.main_signature)
             is_relevant = prefix == self.prefix and not entry.planted and self.is_within(entry)
             if is_relevant and entry.status == TriageStatus.KNOWN:
                 failures.append(Failure(name, entry.conditions, is_unexplained=entry.unexplained))
@@ -78,15 +69,11 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         *,
         is_unexplained: bool = False,
     ) -> TargetSighting:
-        """`named` has the names that earlier releases gave to a crash."""
+        """`named` has its aliases."""
         seen = conditions or ConditionSet()
         seen = replace(seen, settings=omit_secret_settings({*seen.settings, *self.settings}))
-        former_signatures = tuple(
-            dict.fromkeys(self.prefix + name for each in named for name in each.former_signatures)
-        )
-        in_1_2 = next((self.prefix + each.signature_in_1_2 for each in named if each.signature_in_1_2), "")
-        in_1_3 = next((self.prefix + each.signature_in_1_3 for each in named if each.signature_in_1_3), "")
-        failure = Failure(self.prefix + signature, seen, former_signatures, is_unexplained, in_1_2, in_1_3)
+        aliases = (replace(alias, signature=self.prefix + alias.signature) for each in named for alias in each.aliases)
+        failure = Failure(self.prefix + signature, seen, tuple(dict.fromkeys(aliases)), is_unexplained)
         return TargetSighting(self, failure, is_observed=conditions is not None)
 
     def find_sighting(
@@ -98,33 +85,26 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
             own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
             conditions = next(own, observation.conditions)
         own_findings = [each for each in findings if compute_finding_signature(each) == signature]
-        earlier = next(map(compute_earlier_finding_signature, own_findings), None)
         call_paths = dict.fromkeys(path for each in own_findings for path in each.call_paths)
         last_words = dict.fromkeys(words for each in own_findings for words in each.last_words)
         sighting = self.make_sighting(signature, conditions, own_findings, is_unexplained=is_unexplained)
-        return replace(sighting, earlier_name=earlier or "", last_words=tuple(last_words), call_paths=tuple(call_paths))
+        return replace(sighting, last_words=tuple(last_words), call_paths=tuple(call_paths))
 
 
 class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
     target: Target
     failure: Failure  # with the target's prefix
     is_observed: bool = True  # If not, as in the simulator, its only conditions are the fixed settings.
-    earlier_name: str = ""  # its signature before release 1.1, without the prefix
+    mark_format: int = MARK_FORMAT  # that a mark with its signature needs; lower in the night of an earlier release
     last_words: tuple[str, ...] = ()  # see `Finding`
     call_paths: tuple[tuple[str, ...], ...] = ()
 
     def find_marked_failure(self, known: Sequence[KnownFailure]) -> Failure:
-        """Returns the failure, under its earlier name if only that is marked."""
-        if self.earlier_name and not find_deciding_entries(known, self.failure, self.target.name):
-            earlier = replace(
-                self.failure,
-                signature=self.target.prefix + self.earlier_name,
-                former_signatures=(),
-                signature_in_1_2="",
-                signature_in_1_3="",
-            )
-            if any(earlier.signature in entry.signatures for entry in known if not entry.knows_sites):
-                return earlier
+        """Returns the failure, under the alias that varies if only that is marked."""
+        alias = self.failure.varying_alias
+        is_marked = alias and any(alias in entry.signatures for entry in known if not entry.knows_sites)
+        if alias and is_marked and not find_deciding_entries(known, self.failure, self.target.name):
+            return replace(self.failure, signature=alias, aliases=())
         return self.failure
 
     def find_entries(self, known: Sequence[KnownFailure]) -> list[KnownFailure]:
@@ -174,8 +154,3 @@ def are_unexplained(known: Sequence[KnownFailure], sightings: Collection[TargetS
     """Goes by those that fail the night, if any do. A known violation does not make them one."""
     failing = [sighting for sighting in sightings if sighting.judge(known) != GroupStatus.KNOWN]
     return bool(sightings) and all(sighting.failure.is_unexplained for sighting in failing or sightings)
-
-
-def omit_secret_settings(settings: Iterable[str]) -> tuple[str, ...]:
-    """A secret's reference would say nothing about its value, and its number can change from night to night."""
-    return tuple(sorted(setting for setting in settings if not REFERENCE.search(setting) and "***" not in setting))

@@ -21,14 +21,14 @@ from scipy.spatial.distance import pdist
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
+from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.rates import JudgedRun
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
-from splitbrain.harness.diagnosis.failure import find_group_signature
+from splitbrain.harness.diagnosis.failure import find_group_signature, identify
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
@@ -270,9 +270,9 @@ class CampaignResults:
         self.records_by_cell[result.cell].append(result.record)
         self.probe_counts.update(result.probe_counts)
         for finding in (*result.record.findings, *result.record.symptoms):
-            if earlier := compute_earlier_finding_signature(finding):
+            if finding.aliases and (alias := identify(finding).varying_alias):
                 prefix = self.targets[result.cell].prefix
-                self.renamed_signatures.add((prefix + earlier, prefix + compute_finding_signature(finding)))
+                self.renamed_signatures.add((prefix + alias, prefix + compute_finding_signature(finding)))
         tally = self.tallies[result.cell]
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds

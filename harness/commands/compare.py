@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     recognize_settings,
     should_alternate_load_between_builds,
 )
-from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.mark_typos import find_typos_in_signatures
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
@@ -57,6 +57,7 @@ from splitbrain.harness.config.spec import (
     record_settings_given_by_user,
 )
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError

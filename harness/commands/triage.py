@@ -33,12 +33,7 @@ from splitbrain.harness.campaigns.history.nights import read_earlier_nights, rea
 from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until
 from splitbrain.harness.campaigns.known_failures import (
-    NO_EVIDENCE,
-    KnownFailure,
-    TriageStatus,
-    add_current_signatures,
     compute_failure_group_id,
-    find_entries_with_earlier_class,
     read_known_failures,
     write_known_failures,
 )
@@ -61,6 +56,12 @@ from splitbrain.harness.commands.terminal_output import (
     print_notice,
     print_plain,
     split_comma_option,
+)
+from splitbrain.harness.diagnosis.marks import (
+    KnownFailure,
+    TriageStatus,
+    add_current_signatures,
+    list_lookalikes,
 )
 from splitbrain.harness.reports.run_index import find_nights_page
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -323,7 +324,7 @@ def _describe_marks(marker: Marker, nights: Sequence[TargetObservations]) -> Ite
         elif entry.awaits_evidence:
             yield "  it stays broad, and can hide another bug: too few runs show which faults or requests it needs"
             yield '  mark it again after more nights, best with faults = ["chaos"], or add conditions to its entry'
-        elif NO_EVIDENCE in entry.evidence and not (entry.requests or entry.faults):
+        elif entry.lacks_evidence and not (entry.requests or entry.faults):
             yield "  it stays broad: to limit it further, add conditions to its entry"
 
 
@@ -334,7 +335,7 @@ def _update_group_status(
     if group.status == GroupStatus.BACK and stored.status != GroupStatus.BACK:  # These runs came before the mark.
         return replace(group, status=GroupStatus.FIXED)
     if group.status == GroupStatus.NEW and not group.differences:
-        return replace(group, earlier_entries=find_entries_with_earlier_class(known, group.signature))
+        return replace(group, earlier_entries=list_lookalikes(known, group.signature))
     return group
 
 

@@ -118,6 +118,8 @@ class Plan(RunSpec, frozen=True):
 
     # The `JobKey` of a campaign's run, by which the campaign finds its verdict if its process dies.
     job_key: tuple[int, int, bool] | None = None
+    # The marks or the scenario that judge this run know its failures by these namings. See `Alias`.
+    alias_namings: tuple[int, ...] = ()
 
     @property
     def opening_seconds(self) -> float:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
+from splitbrain.harness.util.secrets.references import REFERENCE
 from splitbrain.harness.util.text import join_with_and
 
 ANY_FAULT = "any"
@@ -128,3 +129,8 @@ def _expand(conditions: ConditionSet) -> frozenset[Condition]:
 
 def select_settings(settings: Iterable[str], names: set[str]) -> tuple[str, ...]:
     return tuple(setting for setting in settings if setting.partition("=")[0] in names)
+
+
+def omit_secret_settings(settings: Iterable[str]) -> tuple[str, ...]:
+    """A secret's reference would say nothing about its value, and its number can change from night to night."""
+    return tuple(sorted(setting for setting in settings if not REFERENCE.search(setting) and "***" not in setting))

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import NamedTuple
 
 import msgspec
 
 from splitbrain.harness.util.secrets.masking import mask_secrets_for_signature
 
 MAX_LENGTH = 200
-EARLIER_MESSAGE_LENGTH = 400  # Before 1.0, a message was cut here, however long its paths were.
 JSON_FIELDS = ("msg", "message", "error", "err")
 
 # These patterns match the parts of a message that vary between occurrences. They are applied in this order.
@@ -49,11 +47,6 @@ PRONOUNCEABLE = re.compile(
 MIN_WORD_SHARE = 0.65
 
 
-class ErrorSignatures(NamedTuple):
-    current: str
-    earlier: str = ""  # that of an earlier release, if it was another; stored files still have it
-
-
 def error_signature(message: str, frame: str | None = None) -> str:
     """Removes the parts of an error message that differ between occurrences of the same error.
 
@@ -64,7 +57,7 @@ def error_signature(message: str, frame: str | None = None) -> str:
 
     Stored signatures depend on these rules. Crashes are named by `mask_crash_message`.
     """
-    return _mask_error(message.removeprefix("==> "), frame, (*VARIABLE_PARTS, SHORT_HEX_NUMBER))
+    return mask_error(message.removeprefix("==> "), frame, (*VARIABLE_PARTS, SHORT_HEX_NUMBER))
 
 
 def mask_crash_message(message: str) -> str:
@@ -90,13 +83,7 @@ def _keep_words(brackets: re.Match[str]) -> str:
     return f"({brackets[0][1:-1].strip()})" if WORDS_OF_ERROR.search(brackets[0]) else "#"
 
 
-def compute_error_signatures(message: str, frame: str | None = None, *, was_cut: bool = True) -> ErrorSignatures:
-    current = error_signature(message, frame)
-    earlier = _mask_error(message[:EARLIER_MESSAGE_LENGTH] if was_cut else message, frame, VARIABLE_PARTS)
-    return ErrorSignatures(current, "" if earlier == current else earlier)
-
-
-def _mask_error(message: str, frame: str | None, variable_parts: Sequence[re.Pattern[str]]) -> str:
+def mask_error(message: str, frame: str | None, variable_parts: Sequence[re.Pattern[str]]) -> str:
     text = JAVA_PACKAGE.sub("", mask_secrets_for_signature(_extract_json_log_message(message)))
     for pattern in variable_parts:
         text = pattern.sub("#", text)

@@ -31,7 +31,6 @@ class ExcusedCrash(msgspec.Struct, frozen=True):
     excuse: str
     count: int = 1
     stack: tuple[str, ...] = ()
-    former_signatures: tuple[str, ...] = ()  # see `Finding`
     rule: str = ""  # that has given the excuse
 
     @property

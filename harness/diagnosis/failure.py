@@ -23,8 +23,7 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, ANOMALY_TYPES, get_anomaly_type
 from splitbrain.harness.diagnosis.conditions import RESTART, ConditionSet
-from splitbrain.harness.diagnosis.earlier_formats import is_cut_short
-from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
+from splitbrain.harness.diagnosis.findings import Alias, Finding, find_primary_violation
 from splitbrain.harness.diagnosis.node_roles import EXPLAINED_ROLES, FOLLOWER
 from splitbrain.harness.diagnosis.signatures import (
     BUILD,
@@ -34,6 +33,7 @@ from splitbrain.harness.diagnosis.signatures import (
     compute_finding_signature,
     drop_offsets,
     has_message,
+    is_cut_short,
     parse_signature,
 )
 
@@ -43,16 +43,18 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
 
     signature: str
     conditions: ConditionSet = ConditionSet()
-    former_signatures: tuple[str, ...] = ()  # of a crash that was seen; see `Finding`
+    aliases: tuple[Alias, ...] = ()  # of one that was seen
     is_unexplained: bool = False  # It proves no violation, but the store may be the reason for it.
-    signature_in_1_2: str = ""  # see `Finding`
-    signature_in_1_3: str = ""  # likewise
 
     @property
     def all_signatures(self) -> tuple[str, ...]:
-        """The newest comes first."""
-        names = self.signature, self.signature_in_1_3, self.signature_in_1_2, *self.former_signatures
-        return tuple(filter(None, names))
+        """The newest comes first. An alias that varies is left out."""
+        aliases = sorted(self.aliases, key=lambda alias: -alias.naming)
+        return self.signature, *(alias.signature for alias in aliases if not alias.varies)
+
+    @property
+    def varying_alias(self) -> str | None:
+        return next((alias.signature for alias in self.aliases if alias.varies), None)
 
 
 class Match(Enum):
@@ -66,14 +68,7 @@ class Match(Enum):
 
 def identify(finding: Finding) -> Failure:
     """Returns the failure without conditions, which only the whole run can tell."""
-    return Failure(
-        compute_finding_signature(finding),
-        ConditionSet(),
-        finding.former_signatures,
-        finding.is_unexplained,
-        finding.signature_in_1_2,
-        finding.signature_in_1_3,
-    )
+    return Failure(compute_finding_signature(finding), ConditionSet(), finding.aliases, finding.is_unexplained)
 
 
 def name_failure(name: str, *, is_unexplained: bool) -> str:
@@ -90,13 +85,9 @@ def identify_primary(findings: Sequence[Finding]) -> Failure | None:
 def match_failure(expected: Failure, seen: Failure) -> Match:
     """Both signatures have the prefix of their store, such as `etcd: `, or neither has."""
     match = _match_signatures(expected.signature, seen.signature)
-    # A crash that has its name of some release was named by a later one.
-    former = [] if expected.former_signatures else list(seen.former_signatures)
-    if seen.signature_in_1_2 and not expected.signature_in_1_2:
-        former.append(seen.signature_in_1_2)
-    if seen.signature_in_1_3 and not expected.signature_in_1_3:
-        former.append(seen.signature_in_1_3)
-    if any(_match_signatures(expected.signature, name) is Match.SAME for name in former):
+    own_namings = {alias.naming for alias in expected.aliases}  # Its signature is of none of these.
+    names = (alias.signature for alias in seen.aliases if not alias.varies and alias.naming not in own_namings)
+    if any(_match_signatures(expected.signature, name) is Match.SAME for name in names):
         match = Match.SAME
     if match is Match.SAME and expected.is_unexplained and not seen.is_unexplained:
         match = Match.POSSIBLE
@@ -106,8 +97,8 @@ def match_failure(expected: Failure, seen: Failure) -> Match:
 
 
 def match_accepted(accepted: Failure, seen: Failure, *, is_fixed: bool = False) -> Match:
-    """Never returns `POSSIBLE`, and ignores former signatures. With `is_fixed`, the first one must not come back."""
-    match = match_failure(accepted, replace(seen, former_signatures=(), signature_in_1_2="", signature_in_1_3=""))
+    """Never returns `POSSIBLE`, and ignores aliases. With `is_fixed`, the first one must not come back."""
+    match = match_failure(accepted, replace(seen, aliases=()))
     own, other = parse_signature(accepted.signature), parse_signature(seen.signature)
     if accepted.is_unexplained:
         has_same_details = drop_offsets(own.error or own.name) == drop_offsets(other.error or other.name)

@@ -48,6 +48,18 @@ STORE_CHECKS = frozenset({Check.EXIT, Check.ASSERTION, Check.LOG, Check.PROPERTY
 """The checks of what the nodes did. Their findings have a signature even if they prove no violation."""
 
 
+class Alias(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The signature of a failure by other rules than today's.
+
+    A run works aliases out only for the namings in `Plan.alias_namings`. The loaders of marks and scenarios ask for
+    those that their files need.
+    """
+
+    naming: int  # the number of those rules; a higher one is newer
+    signature: str
+    varies: bool = False  # Another run may give the same failure another one.
+
+
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     """One result of analyzing a run, such as a violation, or a reason why the run tested too little to pass."""
 
@@ -73,10 +85,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
     occurs_without_loss: bool = False  # for an ignored condition that no lost update explains
     is_about_depth: bool = False  # for a missed pass criterion that only asks for more load or more faults
-    earlier_error: str = ""  # the node's error as releases before 1.0 wrote it in `rule` or `part`, if that differs
-    former_signatures: tuple[str, ...] = ()  # what release 1.1 may have called a crash, even if that is the same
-    signature_in_1_2: str = ""  # likewise for that release
-    signature_in_1_3: str = ""  # if it was then named after a line nearby, or without its assertion's number
+    aliases: tuple[Alias, ...] = ()
     stack: tuple[str, ...] = ()  # of a crash, innermost first
     call_paths: tuple[tuple[str, ...], ...] = ()  # of each occurrence of a crash: its function and callers
     last_words: tuple[str, ...] = ()  # of each occurrence of a crash that is not identified, with masked values

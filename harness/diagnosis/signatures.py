@@ -28,6 +28,9 @@ RUST_OS_ERROR = re.compile(r"\bOs \{ code: \d+, kind: (\w+)")
 SITE = re.compile(r"(?:^|/)((?:in|at) [^/]+)$")  # see `harness/nodes/crashes/record.py`
 OFFSET = re.compile(r"\+0x[\da-f]+")
 BUILD = re.compile(r" \(build [\da-f]+\)$")  # in which the offsets hold
+# An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
+LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
+RECOVERY_STEPS = ("election", "commit", "converge")
 TRAILING_FRAME = re.compile(r" in \S+$")
 
 # This pattern matches the repr of a request, an exception or a list.
@@ -158,3 +161,16 @@ def mask_run_specific_values(message: str) -> str:
     for pattern in VALUE_PATTERNS:
         message = pattern.sub("#", message)
     return message.replace("0", "#")
+
+
+def is_cut_short(entry: str, signature: str) -> bool:
+    """Returns whether the entry is a long error that was cut off before its frame, and the signature completes it.
+
+    Only a cut inside a word can be told from a complete error, which must not cover longer ones.
+    """
+    if not LONG_ERROR_ENTRY.fullmatch(entry):
+        return False
+    frame = match[0] if (match := TRAILING_FRAME.search(entry)) else ""
+    error = entry.removesuffix(frame)
+    is_inside_word = error[-1].isalpha() and signature[len(error) : len(error) + 1].isalpha()
+    return is_inside_word and signature.startswith(error) and signature.endswith(frame)

@@ -31,13 +31,13 @@ from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.follow_ups import prepare_follow_ups
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.simenv.environment_parameters import Conditions, HostConditions
-from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
 from splitbrain.raftnode.messages import Limits
 from splitbrain.workloads.generator import GENERATOR_VERSION
 from splitbrain.workloads.scripted_load import PlannedOp, extract_operations_to_replay
 
+SCENARIO_VERSION = 2
 MAX_KEY_BYTES = KEY_LIMIT
 DEFAULT_PLAN = Plan()
 # In the simulator, `--faults chaos` picks random values for these settings, unless the user has set them.
@@ -70,8 +70,8 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The version of the generators that create the operations, unless `operations` lists them.
     generator_version: Annotated[int, msgspec.Meta(ge=1, le=GENERATOR_VERSION)] = 1
     round_ns: int = 0  # If this is set, the faults repeat with this period.
-    signature: str = ""  # of the failure; scenarios of earlier releases have only `failure`
-    signature_in_1_2: str = ""  # of a crash; without it, `signature` may itself be of that release
+    signature: str = ""  # of the failure, if it is known
+    version: Annotated[int, msgspec.Meta(ge=1, le=SCENARIO_VERSION)] = SCENARIO_VERSION
 
 
 def unroll_rounds(scenario: Scenario) -> Scenario:
@@ -164,15 +164,13 @@ def build_replay_scenario(
         plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.times.extended_ns) / SECOND)
         periods = log.times.baseline_end_ns, log.times.faults_end_ns, log.times.planned_faults_end_ns
         scenario = msgspec.structs.replace(scenario, plan=plan, periods=periods)
-    plan = msgspec.structs.replace(scenario.plan, job_key=None)
+    plan = msgspec.structs.replace(scenario.plan, job_key=None, alias_namings=())
     return record_failure(msgspec.structs.replace(scenario, plan=plan, operations=operations), failure, findings)
 
 
 def record_failure(scenario: Scenario, failure: FailedCheck | None, findings: Sequence[Finding]) -> Scenario:
     primary = identify_primary(findings) or Failure("")
-    return msgspec.structs.replace(
-        scenario, failure=failure, signature=primary.signature, signature_in_1_2=primary.signature_in_1_2
-    )
+    return msgspec.structs.replace(scenario, failure=failure, signature=primary.signature)
 
 
 def encode_scenario(scenario: Scenario) -> bytes:
@@ -181,7 +179,7 @@ def encode_scenario(scenario: Scenario) -> bytes:
     Fields at their defaults are omitted, so that the file shows only what is unusual about the scenario.
     """
     entries = []
-    for name, value in _to_builtins_without_defaults(scenario).items():
+    for name, value in ({"version": scenario.version} | _to_builtins_without_defaults(scenario)).items():
         if isinstance(value, list) and value:
             items = ",\n  ".join(_compact_json(item) for item in value)
             entries.append(f" {_compact_json(name)}: [\n  {items}\n ]")
@@ -207,11 +205,3 @@ def _to_builtins_without_defaults(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _to_builtins_without_defaults(item) for key, item in value.items()}
     return value
-
-
-def decode_scenario(text: bytes) -> Scenario:
-    """Decodes a scenario file. Raises `UsageError`, with the position of the error, if the file is not valid."""
-    try:
-        return msgspec.json.decode(text, type=Scenario)
-    except (msgspec.MsgspecError, RecursionError) as error:
-        raise UsageError(f"this is not a valid scenario: {error}") from error

@@ -14,6 +14,7 @@ from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.same_failure import find_violation_to_reproduce
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.scenario_paths import rebase_plan_paths
 from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.failures.scripted_faults import (
@@ -86,14 +87,14 @@ def read_run_to_replay(folder: Path) -> StoredRun:
 
 def _load_source(results_folder: Path, name_or_path: str) -> ReplaySource:
     if (file := Path(name_or_path)).is_file():
-        scenario = decode_json_file(file, Scenario)
+        scenario = _read_scenario(file, file.parent)
         scenario = msgspec.structs.replace(scenario, plan=rebase_plan_paths(scenario.plan, file.parent, Path()))
         return ReplaySource(file, validate_scenario(scenario, name_or_path))
     folder = find_run_folder(results_folder, name_or_path)
     stored = read_run_to_replay(folder)
     scenario_path = folder / SCENARIO_FILE
     if scenario_path.is_file():
-        scenario = validate_scenario(decode_json_file(scenario_path, Scenario), str(scenario_path))
+        scenario = validate_scenario(_read_scenario(scenario_path, Path()), str(scenario_path))
         source = ReplaySource(scenario_path, scenario, stored.trace_hash or "", read_recorded_code_versions(stored))
     elif stored.cluster == "sim":
         raise UsageError(f"{folder} has no {SCENARIO_FILE}, so it cannot be repeated")
@@ -104,6 +105,14 @@ def _load_source(results_folder: Path, name_or_path: str) -> ReplaySource:
             source, scenario=adapt_scripted_faults_for_replay(source.scenario, _read_reached_faults(folder))
         )
     return source
+
+
+def _read_scenario(path: Path, base: Path) -> Scenario:
+    problem = f"{path} cannot be replayed"
+    try:
+        return decode_scenario(read_user_text(path), base, problem)
+    except (OSError, msgspec.DecodeError) as error:
+        raise UsageError(f"{problem}: {error}") from error
 
 
 def change_store_settings(source: ReplaySource, options: tuple[str, ...]) -> ReplaySource:

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
-from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.driver.scenario import Scenario
@@ -31,7 +30,7 @@ def find_expected_failure(scenario: Scenario) -> Failure | None:
     """A scenario of an earlier release may name only a check, such as `history`."""
     failed = scenario.failure
     if scenario.signature:
-        return Failure(scenario.signature, signature_in_1_2=scenario.signature_in_1_2)
+        return Failure(scenario.signature)
     if failed is None:
         return None
     if failed.check == Check.HISTORY or failed.check not in set(Check):
@@ -70,8 +69,8 @@ def _match_violation(expected: Failure, violation: Finding) -> Match:
     if expected.signature == violation.check != seen.signature:
         return Match.POSSIBLE
     match = match_failure(expected, seen)
-    earlier = compute_earlier_finding_signature(violation)
-    if match is Match.SAME or (earlier and match_failure(expected, Failure(earlier)) is Match.SAME):
+    alias = seen.varying_alias
+    if match is Match.SAME or (alias and match_failure(expected, Failure(alias)) is Match.SAME):
         return Match.SAME
     before, now = get_anomaly_type(expected.signature), get_anomaly_type(seen.signature)
     proves_as_much = not now.is_undecided and (before.is_undecided or now.severity <= before.severity)

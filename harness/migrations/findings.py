@@ -14,13 +14,9 @@ import msgspec
 
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.anomalies import MISSED_UPDATE
-from splitbrain.harness.diagnosis.earlier_formats import (
-    ANOMALY_PHRASES,
-    ASSERTION_PREFIX,
-    RECOVERY_STEPS,
-    find_cause_in_message,
-)
 from splitbrain.harness.diagnosis.findings import INTERRUPTED_MESSAGE, Finding
+from splitbrain.harness.diagnosis.signatures import RECOVERY_STEPS
+from splitbrain.harness.migrations.signatures import ANOMALY_PHRASES, ASSERTION_PREFIX, find_cause_in_message
 from splitbrain.harness.outcome import Check, Outcome
 
 HISTORY_REASON = re.compile(

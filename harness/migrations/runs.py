@@ -6,36 +6,56 @@ All of those releases wrote the version 1, so here the keys of a file have to te
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
 import msgspec
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_build
-from splitbrain.harness.event_kinds import EventKind
+from splitbrain.harness.diagnosis.failure import identify_primary
+from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.migrations.findings import parse_legacy_failure_messages, upgrade_findings
+from splitbrain.harness.migrations.namings import Naming, list_needed_namings, upgrade_names
 from splitbrain.harness.migrations.plans import upgrade_plan
+from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from splitbrain.harness.record.subjects import CpuWait
 
 
 def upgrade_run_json(content: dict[str, Any]) -> dict[str, Any]:
     """A value of a wrong type stays as it is, for the loader to reject."""
     run = {"version": 1} | {key: value for key, value in content.items() if value is not None}
+    run |= {key: upgrade_names(run[key]) for key in ("findings", "symptoms", "observation") if key in run}
     upgraded: dict[str, Any] = {"plan": upgrade_plan(run.get("plan", {}))}
     if isinstance(run.get("build"), str):
         upgraded["build"] = {"name": run["build"]}
     if not run.get("build_identity"):
         upgraded["build_identity"] = msgspec.to_builtins(_identify_build(run))
     with suppress(msgspec.ValidationError):
-        upgraded["findings"] = msgspec.to_builtins(upgrade_findings(run))
+        findings = upgrade_findings(run)
+        upgraded["findings"] = msgspec.to_builtins(findings)
+        if isinstance(upgraded["plan"], dict) and (primary := identify_primary(findings)):
+            has_own_frames = any(alias.naming == Naming.CRASH_SITES for alias in primary.aliases)
+            upgraded["plan"]["alias_namings"] = list_needed_namings(primary.signature, has_own_frames=has_own_frames)
     upgraded["is_unexamined"] = bool(_get_table(run, "plan").get("stop_at_violation")) and "examination" not in run
     return run | upgraded
 
 
 def upgrade_cluster_event(event: dict[str, Any]) -> dict[str, Any]:
-    """The name of a broken invariant and its evidence were one sentence."""
+    """An exit had only the line that its release chose. A broken invariant and its evidence were one sentence."""
+    if event.get("kind") in EXIT_EVENTS and "crash" not in event and isinstance(cause := event.get("cause"), dict):
+        output = [{"lines": [str(cause.get("message", ""))], "is_fresh": True}]
+        return {**event, "crash": msgspec.to_builtins(read_crash({**event, "output": output}))}
     if event.get("kind") != EventKind.INVARIANT_BROKEN or "evidence" in event or not event.get("sentence"):
         return event
     (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
     return {**event, "rule": finding.rule, "evidence": finding.evidence}
+
+
+def upgrade_run_log(log: dict[str, Any]) -> dict[str, Any]:
+    """Release 1.3 has sampled the whole machine's load. It counts as a wait of the clients."""
+    loads = msgspec.convert(log.get("loads", []), list[tuple[int, float]])
+    waits = [CpuWait(start, end, {"": 1 - 1 / load}) for (start, _), (end, load) in pairwise(loads) if load > 1]
+    return log | {"plan": upgrade_plan(log.get("plan")), "cpu_waits": [*log.get("cpu_waits", ()), *waits]}
 
 
 def _identify_build(run: dict[str, Any]) -> BuildIdentity:

@@ -6,7 +6,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,7 +18,6 @@ from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS, find_exit_signal
 from splitbrain.harness.nodes.crash_start import JUST_BEFORE_NS, find_announcement, select_errors
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.nodes.crashes.record import CrashKind, Source
-from splitbrain.harness.nodes.crashes.released import read_released_details
 from splitbrain.harness.nodes.crashes.runtimes.hs_err import read_frame_lines
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
@@ -27,6 +26,7 @@ from splitbrain.harness.nodes.error_lines import (
     JSON_STACK_TRACE,
     NETWORK_ERROR,
     TAIL_LINES,
+    find_first_error,
     join_error_lines,
     looks_like_error,
     shorten_for_quoting,
@@ -42,7 +42,7 @@ TAIL_BYTES = 1 << 20
 MAX_HANDLER_BYTES = 128 << 10  # Other threads may go on logging while a crash handler runs.
 # A plain line that is older than this at an exit has nothing to do with it.
 LAST_LINE_SECONDS = 1.0
-QUOTING_DETAILS = ("last_lines", "first_error", "handler_report", "cause")
+QUOTING_DETAILS = ("last_lines", "first_error")
 QUOTED_LINES = 3
 LEAD_IN_LINES = 2
 LEAD_IN_MATCH_LENGTH = 20
@@ -170,7 +170,7 @@ class NodeOutput:
                 )
                 is_fresh = self._was_written_at_exit(name, seconds_since_exit)
                 output.append({"lines": lines, "is_fresh": is_fresh, "errors": errors})
-        details = {"output": output, "process": self.process, **read_released_details(output)}
+        details = {"output": output, "process": self.process, **quote_output(output)}
         if frames := next(filter(None, (read_frame_lines(each["lines"], self._folder) for each in output)), None):
             details["jvm_frames"] = frames
         return details
@@ -206,6 +206,15 @@ class NodeOutput:
 def _locate_crash_start(start: CrashStart, name: str, times: LogTimeIndex) -> int:
     """A handler may announce its crash on standard error, while the log goes on in standard output."""
     return start.offset if name == start.log else times.size_before(name, start.at_ns or NEVER_NS)
+
+
+def quote_output(output: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Returns what an exit event keeps of its streams: the `last_lines`, and the `first_error` if there is one."""
+    details: dict[str, Any] = {"last_lines": next((stream["lines"][-TAIL_LINES:] for stream in output), [])}
+    errors = (find_first_error(stream["lines"]) for stream in output)
+    if (error := next((each for each in errors if each is not None), None)) is not None:
+        details["first_error"] = error
+    return details
 
 
 def mask_exit_details(details: Mapping[str, Any]) -> dict[str, Any]:

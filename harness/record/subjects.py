@@ -210,7 +210,6 @@ class Machine(msgspec.Struct):
     worst_stall_ns: int = 0  # the longest time in which the harness neither ran nor slept as planned
     stalls: list[tuple[int, int]] = []  # (start, end) of those of at least `MIN_STALL_NS`; release 1.2 recorded none
     cpu_waits: list[CpuWait] = []
-    loads: list[tuple[int, float]] = []  # (time, runnable threads for each core): what release 1.3 stored instead
     was_disk_full: bool = False  # or nearly so, when the run ended
     shortages: list[tuple[int, Shortage]] = []  # with their times
     overrun: Overrun | None = None

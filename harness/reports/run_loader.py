@@ -18,6 +18,7 @@ from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.process.clock import describe_wall_clock_shift
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
+from splitbrain.harness.migrations.fault_steps import restore_steps
 from splitbrain.harness.migrations.runs import upgrade_cluster_event
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.coverage.grid import CoverageMap, build_fault_coverage_grid
@@ -192,10 +193,8 @@ def assemble_run(folder: Path, stored: StoredRun, check_results: dict[str, dict[
     checks = [_complete_verdict(name, result) for name, result in sorted(check_results.items())]
     faults = _group_phases_by_fault(_read_jsonl_with_warnings(folder / "faults.jsonl", dict[str, Any], warnings))
     cluster_events = _read_jsonl_with_warnings(folder / "cluster.jsonl", dict[str, Any], warnings)
-    if stored.version < RUN_FILE_VERSION:
-        cluster_events = list(map(upgrade_cluster_event, cluster_events))
     property_checks = [check for check in checks if check["workload"] == RAFT_PROPERTIES_CHECK]
-    return RunFiles(
+    run = RunFiles(
         folder=folder,
         stored=stored,
         events=events,
@@ -207,6 +206,10 @@ def assemble_run(folder: Path, stored: StoredRun, check_results: dict[str, dict[
         raft_properties=[raft_property for check in property_checks for raft_property in check["promises"]],
         warnings=warnings,
     )
+    if stored.version < RUN_FILE_VERSION:
+        run.cluster_events = list(map(upgrade_cluster_event, run.cluster_events))
+        restore_steps(faults, run.nodes)
+    return run
 
 
 def list_elections(run: RunFiles, node_group: str | None = None) -> list[NodeInterval]:

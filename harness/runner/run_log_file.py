@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import gzip
 import zlib
-from collections.abc import Callable, Iterator
-from itertools import pairwise
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -19,10 +18,11 @@ from splitbrain.harness.analysis.raft.invariants import find_event_files
 from splitbrain.harness.analysis.resource_growth import should_check_resource_growth
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.faults.catalog import yield_names_to_custom_faults
+from splitbrain.harness.migrations.decoding import decode_upgraded
+from splitbrain.harness.migrations.runs import upgrade_run_log
 from splitbrain.harness.nodes.crashes.exit_reader import attach_crash
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.stored_form import decode_run_log, flatten_run_log
-from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.reports.message_diagram import MESSAGES_FILE, NODE_MESSAGE_LOG
 from splitbrain.harness.run_pruning import has_node_data
 from splitbrain.harness.runner.result_masking import mask_run_log
@@ -31,7 +31,7 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS, temporary_path_for
 from splitbrain.harness.util.secrets.masking import mask_strong_secrets
 
 RUN_LOG_FILE = "run-log.json.gz"
-VERSION = 1
+VERSION = 2
 COMPRESSION_LEVEL = 3
 
 
@@ -54,7 +54,9 @@ def read_run_log(folder: Path) -> RunLog:
     path = folder / RUN_LOG_FILE
     try:
         envelope = msgspec.json.decode(gzip.decompress(path.read_bytes()), type=_Envelope)
-        if envelope.version != VERSION:
+        if envelope.version == 1:
+            envelope.log = decode_upgraded(bytes(envelope.log), msgspec.Raw, upgrade_run_log)
+        elif envelope.version != VERSION:
             raise UsageError(f"{path} has the format version {envelope.version}: update Splitbrain to read it")
         log = decode_run_log(envelope.log)
     except (OSError, EOFError, zlib.error, *JSON_DECODE_ERRORS) as error:
@@ -64,7 +66,6 @@ def read_run_log(folder: Path) -> RunLog:
         for spans in log.nodes.logs.spans.values():
             spans[:] = [span for span in spans if span.path.name != NODE_MESSAGE_LOG]
     yield_names_to_custom_faults(log.plan.custom_faults)
-    log.machine.cpu_waits += _convert_loads(log)
     for recorded in log.nodes.recorded_exits:  # This release may read their output better.
         recorded.event = replace(recorded.event, fields=attach_crash(recorded.event.fields))
     try:
@@ -88,13 +89,6 @@ def load_history_into_run_log(folder: Path, log: RunLog) -> None:
         log.add_infrastructure_error(f"the events of the nodes could not be read: {error}")
     if log.capabilities.keeps_node_data:
         log.nodes.data_dir = folder / "nodes"
-
-
-def _convert_loads(log: RunLog) -> Iterator[CpuWait]:
-    """Release 1.3 has sampled the whole machine's load. It counts as a wait of the clients."""
-    for (start_ns, _), (end_ns, load) in pairwise(log.machine.loads):
-        if load > 1:
-            yield CpuWait(start_ns, end_ns, {"": 1 - 1 / load})
 
 
 def _move_node_logs(log: RunLog, move: Callable[[Path], Path]) -> RunLog:

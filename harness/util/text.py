@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Sequence
 from typing import Any
@@ -81,14 +80,6 @@ def format_markdown_code(text: str) -> str:
 
 def _collapse_to_one_line(text: str) -> str:
     return " ".join(escape_control_characters(text).split())
-
-
-def format_toml_value(value: Any) -> str:
-    """Returns a number, a string or a list of them in TOML syntax.
-
-    For these types JSON is valid TOML, except that TOML also requires the DEL character to be escaped.
-    """
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
 def order_independent_repr(value: Any) -> str:

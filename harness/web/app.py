@@ -21,7 +21,7 @@ from starlette.responses import FileResponse, HTMLResponse, JSONResponse, Respon
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.compare.comparison_file import read_comparison
 from splitbrain.harness.campaigns.compare.page import render_comparison_page
 from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.reports.templates import render_html_page
@@ -112,8 +112,7 @@ def _resolve_inside_results(results: Path, *names: str) -> Path:
 
 def _serve_comparison(results: Path, name: str) -> Response:
     try:
-        content = (_resolve_inside_results(results, name) / "compare.json").read_bytes()
-        comparison = msgspec.json.decode(content, type=Comparison)
+        comparison = read_comparison(_resolve_inside_results(results, name) / "compare.json")
     except JSON_READ_ERRORS as error:
         raise HTTPException(404, f"there is no comparison {name}") from error
     return HTMLResponse(render_comparison_page(comparison, f"/files/{name}/"))

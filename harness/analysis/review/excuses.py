@@ -264,7 +264,7 @@ def _find_excuse_for_any_kind(setting: _Setting, crash: CrashFacts) -> Judgment 
         return None  # Its log may well quote the failed write, which a pattern below would take for the cause.
     patterns = setting.log.nodes.logs.expected_patterns if setting.log.nodes.logs else ()
     own_texts = crash.message, crash.line, crash.lead_in
-    if any(re.search(pattern, text) for pattern in patterns for text in (*own_texts, crash.name, *crash.former_names)):
+    if any(re.search(pattern, text) for pattern in patterns for text in (*own_texts, crash.name)):
         return _excuse(DECLARED, "the adapter expects it (`expected_crashes`)")
     texts = *own_texts, *_list_causing_errors(crash)
     for fault in setting.failed_calls:

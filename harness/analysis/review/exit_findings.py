@@ -81,7 +81,6 @@ def list_excused_exits(exits: NodeExits) -> Iterator[ExcusedCrash]:
                 each.facts.message,
                 excuse,
                 stack=finding.stack,
-                former_signatures=finding.former_signatures,
                 rule=each.judgment.rule,
             )
 

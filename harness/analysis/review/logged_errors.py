@@ -12,9 +12,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.harness.analysis.aliases import add_log_aliases
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_crash, name_gist
 from splitbrain.harness.analysis.crashes import CrashFacts, LoggedCrash
-from splitbrain.harness.analysis.released_signatures import add_released_log_names
 from splitbrain.harness.analysis.review.excuses import (
     DECLARED,
     EXCUSE_GRACE_NS,
@@ -27,6 +27,7 @@ from splitbrain.harness.analysis.review.excuses import (
     suggest_pattern,
 )
 from splitbrain.harness.analysis.review.node_exits import JudgedExit, NodeExits
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.lowered import Level, Lowered
@@ -34,7 +35,6 @@ from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.nodes.crashes.locator import list_captured_frames
 from splitbrain.harness.nodes.crashes.log_scanner import MAX_REPORT_BYTES, LogError
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind
-from splitbrain.harness.nodes.crashes.released import find_logged_frame
 from splitbrain.harness.nodes.error_lines import MAX_LINE_BYTES
 from splitbrain.harness.nodes.output import STDERR
 from splitbrain.harness.outcome import Check, Outcome
@@ -78,7 +78,7 @@ def review_logged_errors(
     # Violations come first, since the first occurrence of an error decides its outcome.
     for logged in sorted(errors, key=lambda logged: (not logged.is_violation, logged.at_ns)):
         if excuse := logged.judgment.excuse:
-            excused.append(_make_excused_crash(logged, excuse))
+            excused.append(_make_excused_crash(exits.log.plan, logged, excuse))
             continue
         occurrences.setdefault(name_crash(logged.error.crash), []).append(logged)
     distinct = [
@@ -88,7 +88,7 @@ def review_logged_errors(
     ]
     kept = [*(same[0] for same in distinct), *errors][:MAX_KEPT_ERRORS]
     ranges = [(each.file, each.error.offset - MAX_LINE_BYTES, each.error.offset + MAX_REPORT_BYTES) for each in kept]
-    findings = [_logged_error_finding(same) for same in distinct[:MAX_FINDINGS]]
+    findings = [_logged_error_finding(exits.log.plan, same) for same in distinct[:MAX_FINDINGS]]
     repeats = [
         replace(finding, node=each.node, at_ns=each.at_ns)
         for finding, same in zip(findings, distinct, strict=False)
@@ -100,7 +100,7 @@ def review_logged_errors(
         for finding, same in zip(findings, distinct, strict=False)
         if finding.is_unexplained
     ]
-    if rest := [_logged_error_finding(same) for same in distinct[MAX_FINDINGS:MAX_KEPT_ERRORS]]:
+    if rest := [_logged_error_finding(exits.log.plan, same) for same in distinct[MAX_FINDINGS:MAX_KEPT_ERRORS]]:
         # It is a failure of its own, or the marks of the others would hide these.
         text = f"the nodes logged {len(distinct) - MAX_FINDINGS} more different errors; `show` lists the first ones"
         findings.append(Finding(rest[0].outcome, Check.LOG, "more errors", evidence=text))
@@ -148,12 +148,12 @@ def _announces_exit(error: LogError) -> bool:
 
 def _is_ignored(error: LogError, logs: NodeLogs) -> bool:
     crash = error.crash
-    texts = crash.message, crash.location, crash.as_in_1_2().location, find_logged_frame(error) or ""
-    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in (*texts, "\n".join(texts[:2])))
+    texts = crash.message, crash.location, f"{crash.message}\n{crash.location}"
+    return any(re.search(pattern, text) for pattern in logs.ignore_patterns for text in texts)
 
 
-def _make_excused_crash(logged: LoggedError, excuse: str) -> ExcusedCrash:
-    crash, finding = logged.error.crash, _logged_error_finding([logged])
+def _make_excused_crash(plan: Plan, logged: LoggedError, excuse: str) -> ExcusedCrash:
+    crash, finding = logged.error.crash, _logged_error_finding(plan, [logged])
     signature = compute_finding_signature(finding)
     return ExcusedCrash(
         logged.node,
@@ -175,8 +175,8 @@ def _judge_logged_crashes(exits: NodeExits, logs: NodeLogs, found: Sequence[Logg
     for span, scanned, facts in found:
         if _is_ignored(scanned, logs) or _is_ignored(error := _add_captured_site(scanned, facts, exits), logs):
             continue
-        names = {"name": name_crash(error.crash), "former_names": (name_crash(error.crash.as_in_1_2()),)}
-        logged = LoggedError(facts.at_ns, facts.node, span.path, error, judge_crash(exits.log, replace(facts, **names)))
+        judgment = judge_crash(exits.log, replace(facts, name=name_crash(error.crash)))
+        logged = LoggedError(facts.at_ns, facts.node, span.path, error, judgment)
         own_exits = [each for each in exits if _is_in_crash(facts, each.facts, each.at_ns)]
         if error.is_plain_assertion:
             own_ns = reports_ns[facts.node, facts.process]
@@ -216,10 +216,7 @@ def _add_captured_site(error: LogError, facts: CrashFacts, exits: NodeExits) -> 
             and each.crash.site
             and list_captured_frames(each.fields)
         ):
-            former = error.crash.as_in_1_2().site
-            return replace(
-                error, crash=replace(error.crash, site=each.crash.site, stack=each.crash.stack, site_in_1_2=former)
-            )
+            return replace(error, crash=replace(error.crash, site=each.crash.site, stack=each.crash.stack))
     return error
 
 
@@ -238,7 +235,7 @@ def _is_part_of(judged: JudgedExit, logged: LoggedError) -> bool:
     return not logged.is_violation or crash.kind in {CrashKind.ABORT, judged.facts.kind}
 
 
-def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
+def _logged_error_finding(plan: Plan, occurrences: list[LoggedError]) -> Finding:
     first = occurrences[0]
     when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
     lines = [f"{first.node} logged an error {when}", f"`{mask_secrets(first.error.crash.message)}`"]
@@ -258,7 +255,7 @@ def _logged_error_finding(occurrences: list[LoggedError]) -> Finding:
     finding = Finding(
         outcome, Check.LOG, name_crash(crash), node=first.node, evidence="\n".join(lines), at_ns=first.at_ns
     )
-    return add_crash_details(add_released_log_names(finding, first.error), *(each.error.crash for each in occurrences))
+    return add_crash_details(add_log_aliases(plan, finding, first.error), *(each.error.crash for each in occurrences))
 
 
 def suggest_ignore_pattern(error: LogError) -> str:

@@ -15,12 +15,11 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
+from splitbrain.harness.analysis.aliases import add_exit_aliases
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_exit, name_gist, name_site
 from splitbrain.harness.analysis.crashes import CrashFacts, read_exit
-from splitbrain.harness.analysis.released_signatures import add_released_exit_names
 from splitbrain.harness.analysis.review.excuses import NOT_UP, Judgment, Ruling, judge_crash
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.crashes.record import Crash, CrashKind, Source
 from splitbrain.harness.outcome import Check, Outcome
@@ -179,7 +178,4 @@ def sign_exit(log: RunLog, judged: JudgedExit, evidence: str) -> Finding:
     finding = sign(judged.crash)
     if not judged.assertion and judged.ends_run and not log.capabilities.host_can_kill_nodes:
         return replace(finding, part="")  # A simulated node has no output to be named after.
-    finding = replace(finding, signature_in_1_2=compute_finding_signature(sign(judged.crash.as_in_1_2())))
-    if judged.crash != judged.crash.as_in_1_3():
-        finding = replace(finding, signature_in_1_3=compute_finding_signature(sign(judged.crash.as_in_1_3())))
-    return add_crash_details(add_released_exit_names(finding, judged.fields, checks), judged.crash)
+    return add_crash_details(add_exit_aliases(log.plan, finding, judged.crash, judged.fields, sign), judged.crash)

@@ -92,8 +92,8 @@ class BisectedFailure:
 
     def _sign(self, finding: Finding) -> str:
         seen, own = identify(finding), drop_offsets(self.failure.signature)
-        former = () if self.failure.signature_in_1_2 else (*seen.former_signatures, drop_offsets(seen.signature_in_1_2))
-        is_own = own in {*former, seen.signature_in_1_3} or is_same_signature(own, seen.signature)
+        aliases = seen.all_signatures[1:]
+        is_own = own in {*aliases, *map(drop_offsets, aliases)} or is_same_signature(own, seen.signature)
         return self.failure.signature if is_own else drop_offsets(seen.signature)
 
 

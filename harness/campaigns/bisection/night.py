@@ -20,10 +20,10 @@ from splitbrain.harness.campaigns.bisection.subjects import URGENT_SIGHTINGS, Su
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.commit_log import CommitLog
 from splitbrain.harness.campaigns.history.night_counts import summarize_comparisons
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import interrupt_after

@@ -107,7 +107,7 @@ class NightSearch:
         scenario = load_run_or_scenario_to_replay(self._folder.parent, source).scenario
         if not self.bisection.is_unexplained:  # The run may be named after another of its violations.
             signature = self.bisection.signature.removeprefix(self._prefix)
-            scenario = replace(scenario, signature=signature, signature_in_1_2=signature)
+            scenario = replace(scenario, signature=signature, plan=replace(scenario.plan, alias_namings=()))
         stem = compute_failure_group_id(self.bisection.signature)
         if name != REPLAY:
             stem += f"-{compute_failure_group_id(name)}"
@@ -133,8 +133,7 @@ class NightSearch:
             is_renamed=self._history.is_renamed,
         )
         signature = bisection.signature.removeprefix(self._prefix)
-        # Release 1.2 made no bisections, so this must not match what that called other crashes.
-        failure = Failure(signature, is_unexplained=bisection.is_unexplained, signature_in_1_2=signature)
+        failure = Failure(signature, is_unexplained=bisection.is_unexplained)
         target = BisectedFailure(failure, bisection.known)
         search = FailureSearch(bisection.commits, target, reproducers, spec, bisection.runs, bisection.search)
         runner = FailureRunner(search, make_local_pool(reproducers, max_jobs), progress)

@@ -42,7 +42,6 @@ from splitbrain.harness.campaigns.history.nights import MAX_EARLIER_NIGHTS, read
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, name_combinations
 from splitbrain.harness.campaigns.history.states import FailureState, State, has_result, list_failures
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.samples import list_risen_cells
@@ -50,6 +49,7 @@ from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.text import join_with_and
 

@@ -45,6 +45,8 @@ BROKEN_GUARANTEE_BY_CHECK = {
     Check.REPLICAS: "replicas differ",
 }
 
+COMPARISON_VERSION = 2
+
 
 class ComparisonRow(msgspec.Struct, frozen=True):
     """One row of the table that compares two builds.
@@ -58,10 +60,6 @@ class ComparisonRow(msgspec.Struct, frozen=True):
     a: Estimate
     b: Estimate
     ratio: Ratio | None = None
-
-    @property
-    def label(self) -> str:
-        return next((metric.name for metric in METRICS if metric.json_name == self.name), self.name)
 
 
 class Comparison(msgspec.Struct, frozen=True):
@@ -87,6 +85,7 @@ class Comparison(msgspec.Struct, frozen=True):
     lines: list[str] = []  # the parts of `message`: the headline, and then one fact each
     is_slowdown: bool = False  # The outcome is `violation` only because a limit is exceeded.
     limits: dict[str, float] = {}  # by figure, such as 0.1 for `reads=10%`
+    version: int = COMPARISON_VERSION
 
     @property
     def headline(self) -> str:
@@ -275,7 +274,7 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
     """
     table: list[tuple[str, ...]] = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "detectable")]
     for row in comparison.rows:
-        name = f"{row.label} ({row.unit})" if row.unit else row.label
+        name = f"{row.name} ({row.unit})" if row.unit else row.name
         a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
         text_a, text_b, ratio = (_format_estimate(each, is_share=row.ratio is None) for each in (a, b, row.ratio))
         table.append((name, text_a, text_b, ratio, format_min_detectable_difference(row.ratio)))

@@ -32,7 +32,6 @@ class ComparisonMetric(msgspec.Struct, frozen=True):
     name: str
     unit: str
     more_is_better: bool = False
-    json_name: str | None = None  # its earlier name, by which programs find its row in `--json`
 
     def convert_to_loss(self, ratio: Estimate) -> Estimate:
         """Returns how much worse B is than A, as limits count it: 0.25 for a throughput of four fifths."""
@@ -53,9 +52,7 @@ METRICS = (
     ComparisonMetric("p99", "latency p99", "ms"),
     ComparisonMetric("cpu", "processor time per operation", "ms"),
     ComparisonMetric("written", "written to disk per operation", "KiB"),
-    ComparisonMetric(
-        "failover", "failover time, median", "s", json_name="without an answered write after a killed leader, median"
-    ),
+    ComparisonMetric("failover", "failover time, median", "s"),
 )
 
 

@@ -74,7 +74,7 @@ def render_comparison_page(comparison: Comparison, runs_url: str = "") -> str:
 
 def _list_chart_rows(comparison: Comparison) -> list[ChartRow]:
     """Those with a limit come first."""
-    ratios, rows = {row.label: row.ratio for row in comparison.rows}, []
+    ratios, rows = {row.name: row.ratio for row in comparison.rows}, []
     for metric in METRICS:
         if (ratio := ratios.get(metric.name)) is None or not ratio.value:
             continue

@@ -42,13 +42,13 @@ from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison
 from splitbrain.harness.campaigns.compare.violations import Excess
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult, PlanRunner, run_job, run_test_for_build_comparison
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suffices
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_spec
 from splitbrain.harness.config.spec import CHAOS, COMPARISON_SIDES, COMPARISON_TURNS_MS, MAX_COMPARISON_BASELINE_SECONDS
+from splitbrain.harness.diagnosis.marks import KnownFailure, list_alias_namings
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.classification import list_sightings
@@ -93,6 +93,8 @@ class ComparisonSpec(msgspec.Struct, frozen=True):
 
     def make_plans(self, plan: Plan) -> list[Plan]:
         """Returns the plans of A and B."""
+        if self.known:
+            plan = replace(plan, alias_namings=list_alias_namings(self.known))
         if self.are_settings:
             return [replace(plan, options=(*plan.options, setting)) for setting in (self.a, self.b)]
         return [replace(plan, build=build) for build in (self.a, self.b)]

@@ -348,5 +348,5 @@ def _build_table_rows(a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio]) -
         mean_a, mean_b = (
             estimate_geometric_mean([run.metrics[metric.key] for run in build.measured_runs]) for build in (a, b)
         )
-        rows.append(ComparisonRow(metric.json_name or metric.name, metric.unit, mean_a, mean_b, ratios[metric.key]))
+        rows.append(ComparisonRow(metric.name, metric.unit, mean_a, mean_b, ratios[metric.key]))
     return rows

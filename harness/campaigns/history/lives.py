@@ -18,10 +18,10 @@ from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSu
 from splitbrain.harness.campaigns.history.commits import CommitRange, find_commits_between
 from splitbrain.harness.campaigns.history.periods import NightRuns, Period, StoredBisection, split_into_periods
 from splitbrain.harness.campaigns.history.records import CombinationRuns, covers_signature
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.diagnosis.conditions import Condition
 from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.marks import KnownFailure
 
 FindMark = Callable[[TargetSighting], KnownFailure | None]
 
@@ -96,7 +96,8 @@ def _derive_life(
 
 def _match_groups(latest: GroupSummary, nights: Sequence[CampaignSummary]) -> Iterator[_Match]:
     """In a night without a group of its own, the failure may be a form of another one."""
-    former = {each.failure.signature_in_1_3 for each in latest.sightings if each.failure.signature == latest.signature}
+    own_forms = (each.failure for each in latest.sightings if each.failure.signature == latest.signature)
+    former = {name for failure in own_forms for name in failure.all_signatures}
 
     covers = cache(covers_signature)
 

@@ -105,9 +105,9 @@ def summarize_comparisons(metadata: CampaignMetadata, comparisons: Sequence[Comp
             outcome=comparison.outcome,
             headline=comparison.headline,
             ratios={
-                keys[row.label]: Estimate(row.ratio.value, row.ratio.low, row.ratio.high)
+                keys[row.name]: Estimate(row.ratio.value, row.ratio.low, row.ratio.high)
                 for row in comparison.rows
-                if row.ratio and row.ratio.value and row.label in keys
+                if row.ratio and row.ratio.value and row.name in keys
             },
             limit=cell.limit,
             page=f"{COMPARISONS_FOLDER}/{Path(comparison.folder).name}/compare.html",

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,6 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.compare.comparison_file import read_comparison
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.failure_groups import (
     COMPARISONS_FOLDER,
@@ -33,7 +33,7 @@ from splitbrain.harness.campaigns.history.night_counts import count_combinations
 from splitbrain.harness.campaigns.history.seed_table import SEED_SCHEMA, SEED_TABLE_FILE, write_seed_table
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata, read_journal
 from splitbrain.harness.campaigns.tallies import CampaignResults
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.migrations.nights import read_markdown_verdict
 from splitbrain.harness.reports.stored_run import try_read_stored_run
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
@@ -42,7 +42,6 @@ MAX_EARLIER_NIGHTS = 60
 CACHE_FOLDER = ".history"  # in the results folder; it can be deleted at any time
 CACHE_VERSION = 2  # Increase it whenever you change what is derived from a journal.
 MAX_REMEMBERED_NIGHTS = 2_000
-OUTCOME_IN_MARKDOWN = re.compile(rf"# Campaign .*: ({'|'.join(Outcome)})\n\n(.*)\n")
 
 _FileState = tuple[int, int] | None  # its size and mtime, or None if it is missing
 
@@ -160,7 +159,7 @@ def _derive_night(folder: Path, metadata: CampaignMetadata, stem: Path) -> None:
     for job in jobs:
         _add_build_identity(job.record, Path(job.record.run))
         results.add_job_result(job)
-    outcome, headline = _read_verdict(folder) if metadata.ended else (None, "")
+    outcome, headline = read_markdown_verdict(folder) if metadata.ended else (None, "")
     night = CampaignSummary(
         began=metadata.began,
         revision=metadata.revision,
@@ -183,15 +182,6 @@ def _add_build_identity(record: RunResult, run_folder: Path) -> None:
         record.build_identity = stored.build_identity
 
 
-def _read_verdict(folder: Path) -> tuple[Outcome | None, str]:
-    """Until release 1.2, only summary.md had a night's outcome and headline."""
-    try:
-        match = OUTCOME_IN_MARKDOWN.match((folder / "summary.md").read_text(encoding="utf-8", errors="replace"))
-    except OSError:
-        return None, ""
-    return (Outcome(match[1]), match[2]) if match else (None, "")
-
-
 def _read_comparisons(folder: Path, metadata: CampaignMetadata) -> list[Comparison]:
     """A resumed night repeats all its comparisons, so the last ones count. Without all, their cells are unknown."""
     count = sum(bool(cell.against) for cell in metadata.cells)
@@ -199,7 +189,7 @@ def _read_comparisons(folder: Path, metadata: CampaignMetadata) -> list[Comparis
     comparisons = []
     for path in paths:
         with contextlib.suppress(*JSON_READ_ERRORS):
-            comparison = msgspec.json.decode(path.read_bytes(), type=Comparison)
+            comparison = read_comparison(path)
             for record in comparison.runs:
                 _add_build_identity(record, path.parent / Path(record.run).name)
             comparisons.append(comparison)

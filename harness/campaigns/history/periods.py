@@ -33,8 +33,8 @@ from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.record import Bisection
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary, GroupSummary
 from splitbrain.harness.campaigns.history.records import CombinationRuns
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.marks import KnownFailure
 
 MAX_CHANCE = 0.05
 MAX_CHANCE_OF_GAP = 0.001  # A rare failure must not lose its past to each lucky night.

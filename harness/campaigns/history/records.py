@@ -14,10 +14,9 @@ from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
-from splitbrain.harness.campaigns.sightings import omit_secret_settings
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import CHAOS
-from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import CANNOT_BE_BUILT

@@ -15,8 +15,8 @@ from splitbrain.harness.campaigns.failure_groups import GroupSummary
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.periods import NightRuns, Period, StoredBisection
-from splitbrain.harness.campaigns.known_failures import TriageStatus
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.diagnosis.marks import TriageStatus
 from splitbrain.harness.util.text import format_count, join_with_and
 
 MINUTE_LENGTH = len("2027-01-03 02:00")

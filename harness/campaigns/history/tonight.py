@@ -14,12 +14,12 @@ from splitbrain.harness.campaigns.history.lives import Life, derive_lives
 from splitbrain.harness.campaigns.history.night_counts import count_combinations
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
 from splitbrain.harness.campaigns.history.records import name_combinations
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.matrix import format_campaign_configuration_label
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureGroup
+from splitbrain.harness.diagnosis.marks import KnownFailure
 
 
 def sketch_night(

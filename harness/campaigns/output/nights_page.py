@@ -11,8 +11,9 @@ from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.nights import read_nights
 from splitbrain.harness.campaigns.history.states import FailureState, count_failed, list_failures
 from splitbrain.harness.campaigns.history.trends import Trend, trace_failure_rate, trace_speed
-from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.reports.run_index import find_index_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.errors import UsageError

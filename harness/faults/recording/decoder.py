@@ -6,7 +6,7 @@ at most, and the rest follows from their phases (`inferred.py`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -14,18 +14,17 @@ from msgspec.structs import replace
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.crashes.records import CRASH_TYPE_NAME
 from splitbrain.harness.faults.recording.inferred import infer_steps
-from splitbrain.harness.faults.recording.legacy import read_legacy_steps
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.faults.recording.recorder import StepStart, StepUndo
 from splitbrain.harness.faults.step import PREDICATES, Effect, FaultStep, format_clause
 from splitbrain.harness.faults.storage.records import parse_losses
 
 
-def decode_steps(faults: Iterable[RecordedFault], all_nodes: Sequence[str]) -> list[FaultStep]:
+def decode_steps(faults: Iterable[RecordedFault]) -> list[FaultStep]:
     """Returns the steps in the order of their starts."""
     steps = []
     for fault in faults:
-        recorded = list(_read_typed_steps(fault)) or read_legacy_steps(fault, fault.nodes or all_nodes)
+        recorded = list(_read_typed_steps(fault)) or fault.restored_steps
         inferred = infer_steps(fault)
         if recorded:
             inferred = [step for step in inferred if not step.takes_nodes_down and step.effect is not Effect.RESTARTS]

@@ -9,6 +9,7 @@ import msgspec
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.fault_type import FaultType
+from splitbrain.harness.faults.step import FaultStep
 
 
 class FaultPhaseRecord(msgspec.Struct, frozen=True):
@@ -31,6 +32,7 @@ class RecordedFault(msgspec.Struct):
     description: str
     phases: list[FaultPhaseRecord] = []
     resolved: dict[str, Any] = {}
+    restored_steps: list[FaultStep] = []  # from the loader; they count if `phases` has no steps
 
     @property
     def type(self) -> FaultType:

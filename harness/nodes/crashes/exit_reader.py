@@ -80,6 +80,22 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
     """Takes the fields of an exit event. Once recorded, those have the crash instead of the output."""
     if "crash" in fields:
         return msgspec.convert(fields["crash"], Crash)
+    printed, has_other_cause = read_printed_crash(fields)
+    crash, streams = locate_crash(printed, fields), list(_list_streams(fields))
+    if has_other_cause:
+        crash = replace(crash, site=doubt_site(crash.site))
+    if crash.is_identified:
+        return crash
+    if crash.source is Source.EARLIER_ERROR and not crash.site and (error := _find_returned_error(streams)):
+        crash = replace(crash, message=error, gist=(error,), source=Source.LAST_LINE)
+    words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
+    if not crash.stack and (why := fields.get("stack", {}).get("missing")):
+        words.insert(0, f"(no stack: {why})")
+    return replace(crash, last_words=tuple(dict.fromkeys(filter(None, [*words, crash.message]))))
+
+
+def read_printed_crash(fields: Mapping[str, Any]) -> tuple[Crash, bool]:
+    """Returns the crash in an exit's output, without a site, and whether something else may have ended the process."""
     exit_signal = find_exit_signal(fields.get("code"))
     streams = list(_list_streams(fields))
     suspects = [
@@ -93,17 +109,7 @@ def read_crash(fields: Mapping[str, Any]) -> Crash:
     crash = replace(crash, kind=classify_crash(crash, fields)).add_number()
     if exit_signal and not crash.stack:
         crash = _add_final_stack(crash, [lines for lines, is_fresh in streams if is_fresh])
-    crash = locate_crash(crash, fields)
-    if chosen and chosen.is_local and _has_other_cause(suspects, fields):
-        crash = replace(crash, site=doubt_site(crash.site), site_in_1_2=doubt_site(crash.site_in_1_2 or ""))
-    if crash.is_identified:
-        return crash
-    if crash.source is Source.EARLIER_ERROR and not crash.site and (error := _find_returned_error(streams)):
-        crash = replace(crash, message=error, gist=(error,), gist_in_1_3=crash.gist, source=Source.LAST_LINE)
-    words = [line for lines, _ in streams for line in _list_last_words(lines, crash.message)]
-    if not crash.stack and (why := fields.get("stack", {}).get("missing")):
-        words.insert(0, f"(no stack: {why})")
-    return replace(crash, last_words=tuple(dict.fromkeys(filter(None, [*words, crash.message]))))
+    return crash, bool(chosen and chosen.is_local and _has_other_cause(suspects, fields))
 
 
 def attach_crash(fields: dict[str, Any]) -> dict[str, Any]:
@@ -115,8 +121,8 @@ def attach_crash(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def _list_streams(fields: Mapping[str, Any]) -> Iterator[tuple[list[str], bool]]:
-    """A simulated node has only its last lines, and a run of an earlier release also the line that it chose."""
-    error = (fields.get("cause") or {}).get("message") or fields.get("first_error")
+    """A simulated node has only its last lines, and a timeline also the first error."""
+    error = fields.get("first_error")
     substitute = {"lines": [error] if error else fields.get("last_lines", ()), "is_fresh": True}
     for stream in fields.get("output", [substitute]):
         yield [ANSI_COLOUR_CODE.sub("", line[:MAX_LINE_BYTES]) for line in stream["lines"]], stream["is_fresh"]

@@ -3,7 +3,8 @@
 A *routine* line is one that healthy nodes write too, and never the cause: it has a low log level, or the process has
 written it before and lived on.
 
-`released.py` depends on these rules. So adapt their input to a new layout, as `exit_reader.py` does.
+`harness/migrations/crashes/causes.py` depends on these rules. So adapt their input to a new layout, as
+`exit_reader.py` does.
 """
 
 from __future__ import annotations

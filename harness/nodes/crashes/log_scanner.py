@@ -65,6 +65,7 @@ class LogError(msgspec.Struct, frozen=True):
     text: str = ""  # from which the crash was read
     line: str = ""  # its first line, which is not shortened
     is_plain_assertion: bool = False  # in an ordinary line of the log, and not in a runtime's report
+    printed: Crash = Crash()  # as the runtime's reader has returned it, without a site
 
 
 def scan_log(path: Path, start: int, end: int, extra_patterns: Sequence[str] = ()) -> Iterator[LogError]:
@@ -213,9 +214,8 @@ def _parse_error_report(
     crash = msgspec.structs.replace(
         crash, kind=kind, message=message, gist=crash.gist or (message,), compared=find_compared_values(text)
     )
-    return LogError(
-        line_start, locate_crash(doubt_relayed_error(crash)), pattern, text, _read_line(content, line_start)
-    )
+    printed = doubt_relayed_error(crash)
+    return LogError(line_start, locate_crash(printed), pattern, text, _read_line(content, line_start), printed=printed)
 
 
 def _find_matching_lines(

@@ -50,7 +50,6 @@ class Frame(msgspec.Struct, frozen=True, omit_defaults=True):
     place: str = ""  # a file and line, or a module and offset
     origin: Origin = Origin.STORE
     may_inline: bool = False  # It lacks debug information, and so also stands for the functions inlined into it.
-    function_in_1_2: str | None = None  # if that release read another name; empty if it ignored the frame
 
     def __str__(self) -> str:
         return f"{self.function or '??'} ({self.place})" if self.place else self.function or "??"
@@ -78,22 +77,12 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     stack: tuple[Frame, ...] = ()  # innermost first
     clues: Clues = Clues()  # until the site is chosen
     site: str = ""
-    site_in_1_2: str | None = None  # None if that release has stored this crash
-    gist_in_1_2: tuple[str, ...] = ()  # if it differs
-    gist_in_1_3: tuple[str, ...] = ()  # likewise
     source: Source = Source.CRASH_REPORT
     last_words: tuple[str, ...] = ()  # the last lines that are not routine, if it is not identified
 
     @property
     def is_identified(self) -> bool:
         return self.site.startswith("in ")
-
-    def as_in_1_2(self) -> Crash:
-        site = self.site if self.site_in_1_2 is None else self.site_in_1_2
-        return msgspec.structs.replace(self, site=site, gist=self.gist_in_1_2 or self.as_in_1_3().gist, number="")
-
-    def as_in_1_3(self) -> Crash:
-        return msgspec.structs.replace(self, gist=self.gist_in_1_3 or self.gist, number="")
 
     def add_number(self) -> Crash:
         found = NUMBERED_ASSERTION.search(self.message)

@@ -37,4 +37,4 @@ def mask_variants(crash: Crash) -> Crash:
         end = verbatim.start() if verbatim else len(gist[0])
         pattern = DEBUG_VALUE if "panicked at " in crash.message else NAMED_VALUE
         gist = (pattern.sub(lambda value: f"{value['before']}#" if value.end("before") < end else value[0], gist[0]),)
-    return crash if gist == crash.gist else replace(crash, gist=gist, gist_in_1_2=crash.gist)
+    return replace(crash, gist=gist)

@@ -9,4 +9,4 @@ from splitbrain.harness.reports.run_loader import RunFiles
 
 def list_fault_steps(run: RunFiles) -> list[FaultStep]:
     """Returns the steps in the order of their starts. A fault that was not reached may have some, from preparing."""
-    return decode_steps((*run.faults, *run.unreached_faults), run.nodes)
+    return decode_steps((*run.faults, *run.unreached_faults))

@@ -3,15 +3,15 @@
 import pytest
 
 from splitbrain.harness.analysis.broken_properties import MAX_FINDINGS
-from splitbrain.harness.campaigns.known_failures import KnownFailure
-from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_accepted, match_failure
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, compute_violation_signatures
+from splitbrain.harness.migrations.namings import Naming
 from splitbrain.harness.nodes.assertions.records import Assertion, PropertyState
 from splitbrain.harness.reports.coverage.properties import format_property_lines, summarize_properties
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.aliases import make_old_mark
 from tests.support.harness.fake_campaign import find_mark_status
 from tests.support.harness.scripted_run import START_NS, ScriptedRun, judge_crash
 
@@ -120,6 +120,6 @@ def test_greeting_of_the_sdk_does_not_rename_an_exit(text):
 
 @pytest.mark.parametrize("signature", ["kv: property/'terms never fall'", "kv: broken-invariant/money is kept"])
 def test_mark_with_a_sentence_is_not_taken_for_one_of_an_early_release(signature):
-    known = [KnownFailure(signature, format=MarkFormat.CRASH_SITES)]
+    known = [make_old_mark(signature, format=Naming.CRASH_SITES)]
     assert find_mark_status(known, signature, "current") == "known"
     assert find_mark_status(known, "kv: property/'another one'", "current") is None

@@ -3,12 +3,12 @@
 import pytest
 
 from splitbrain.harness.analysis.review.excuses import suggest_pattern
-from splitbrain.harness.campaigns.known_failures import KnownFailure
-from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
 from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.migrations.namings import Naming
 from splitbrain.harness.record.subjects import Shortage
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.aliases import make_old_mark
 from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun, capture_stack
 
 ASSERTION = "kv: log.c:12: append: Assertion `index > 0' failed.\n"
@@ -312,7 +312,7 @@ def test_exit_is_named_by_its_last_error_and_its_earlier_mark_still_covers_it(ru
     run.exit_node("n2", 4, f"[ERROR] the runtime is being shut down\n{last}", crashed=True, code=1)
     alone, after_noise = map(identify, run.analyze_findings())
     assert alone.signature == after_noise.signature
-    mark = KnownFailure("exit/[ERROR] the runtime is being shut down", format=MarkFormat.OWN_FRAMES)
+    mark = make_old_mark("exit/[ERROR] the runtime is being shut down", format=Naming.OWN_FRAMES)
     assert (mark.match(after_noise, "kv"), mark.match(alone, "kv")) == (Match.SAME, Match.DIFFERENT)
 
 
@@ -329,7 +329,7 @@ def test_mark_of_a_numbered_assertion_covers_no_other_unless_it_is_an_earlier_on
         else:
             run.write_output(node, 4, text)
     first, second = map(identify, run.analyze_findings())
-    new, earlier = (KnownFailure(name, format=MarkFormat.OWN_FRAMES) for name in first.all_signatures[:2])
+    new, earlier = (make_old_mark(name, format=Naming.OWN_FRAMES) for name in first.all_signatures[:2])
     assert [new.match(each, "kv") for each in (first, second)] == [Match.SAME, Match.DIFFERENT]
     assert [earlier.match(each, "kv") for each in (first, second)] == [Match.SAME, Match.SAME]
 

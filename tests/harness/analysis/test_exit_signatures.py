@@ -5,6 +5,7 @@ import os
 import pytest
 
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.aliases import list_aliases
 from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun
 
 BANNER = "7:M # <raft>\n\n!!!!!!!!\n\x1b[31mKV PANIC\x1b[0m\n!!!!!!!!\n\nthe log starts at 7\n\n"
@@ -97,7 +98,7 @@ def test_exit_has_one_name_whatever_came_before(run, output, code, name):
     run.exit_node("n2", 2, ROUTINE + output, crashed=True, code=code)
     findings = run.analyze_findings()
     assert [finding.part for finding in findings] == [CURRENT_NAMES.get(name, name)] * 2
-    assert all(finding.former_signatures == (f"exit/{name}",) for finding in findings)
+    assert all(list_aliases(finding, "1.1") == [f"exit/{name}"] for finding in findings)
     assert not any("\x1b" in finding.evidence or "RAM" in finding.evidence for finding in findings)
 
 
@@ -106,13 +107,13 @@ def test_line_from_long_before_an_exit_does_not_name_it(run):
     os.utime(run.folder / "n1" / "stderr.log", (0, 0))
     run.exit_node("n1", 9, "", crashed=True, code=1)
     (finding,) = run.analyze_findings()
-    assert (finding.part, finding.earlier_error) == ("status 1", "became leader")
+    assert (finding.part, list_aliases(finding, "1.0")) == ("status 1", ["exit/became leader"])
 
 
 def test_logged_crash_of_redis_keeps_its_released_name(run):
     run.write_output("n1", 1, BUG_REPORT.format(11))
     (finding,) = run.analyze_findings()
-    assert (*finding.former_signatures, finding.earlier_error) == (
+    assert (*list_aliases(finding, "1.1"), list_aliases(finding, "1.0")[0].removeprefix("log/")) == (
         "log/crashed by signal # in applyEntry",
         "crashed by signal #",
     )
@@ -133,4 +134,4 @@ def test_crash_loop_has_one_name_that_the_released_one_covers(run, output):
     for seconds in range(5):
         run.exit_node("n1", seconds, output, crashed=True)
     (finding,) = run.analyze_findings()
-    assert not finding.earlier_error
+    assert not list_aliases(finding, "1.0")

@@ -118,8 +118,8 @@ def test_leader_that_a_compound_fault_has_restarted_is_not_healthy() -> None:
     log = create_empty_run_log(Plan(workloads=("register",), system="my_store.py", nodes=3), (fault,))
     log.history, log.nodes.elections = make_history("w1@1 w2@1 r1@1 R2@1 R2@2"), [(-SECOND, "n1", 1)]
     log.faults.steps = [
-        FaultProgress(fault.id, FaultPhase.STEP, 3 * SECOND, {}, {"action": action, "nodes": ["n1"]})
-        for action in ("killed", "started")
+        FaultProgress(fault.id, FaultPhase.STEP, 3 * SECOND, {}, {**evidence, "nodes": ["n1"]})
+        for evidence in ({"step": 1, "effect": "killed", "text": "n1 was killed"}, {"undoes": 1})
     ]
     assert compute_violation_signatures(analyze_run(log).findings) == ("stale-read/restarted",)
 

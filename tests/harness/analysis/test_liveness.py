@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.pauses import iter_pauses
 from splitbrain.harness.analysis.service import Reply, Service
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import (
     CONFLICT_FIELD,
     LEADER_FIELD,
@@ -23,7 +22,6 @@ from splitbrain.harness.cluster import (
     Trigger,
 )
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.earlier_formats import MarkFormat
 from splitbrain.harness.diagnosis.failure import Match, identify
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
@@ -32,12 +30,14 @@ from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.scheduling.triggers import FINAL_READS_EVENT
 from splitbrain.harness.faults.step import FINAL_RESTART_ID
+from splitbrain.harness.migrations.namings import Naming
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.overwrites import FIRST_SPARE_NUMBER
+from tests.support.harness.aliases import make_old_mark
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
 
 NODES = ("n1", "n2", "n3")
@@ -808,17 +808,17 @@ def test_new_mark_of_a_dead_key_covers_no_dead_cluster_but_an_earlier_one_covers
 
     key, cluster = find_unread_failure(lose_key), find_unread_failure(fail_share(1, kinds=("read", "write", "cas")))
     assert key.signature == "liveness/reads/key/internal error"
-    new = KnownFailure(key.signature, format=MarkFormat.CRASH_SITES)
+    new = make_old_mark(key.signature, format=Naming.CRASH_SITES)
     assert (new.match(key, "kv"), new.match(cluster, "kv")) == (Match.SAME, Match.DIFFERENT)
     for is_unexplained in (False, True):
-        earlier = KnownFailure("liveness/reads", unexplained=is_unexplained, format=MarkFormat.CRASH_SITES)
+        earlier = make_old_mark("liveness/reads", unexplained=is_unexplained, format=Naming.CRASH_SITES)
         seen = (replace(each, is_unexplained=is_unexplained) for each in (key, cluster))
         assert {earlier.match(each, "kv") for each in seen} == {Match.SAME}
 
 
 def test_new_mark_of_a_dead_cluster_covers_no_dead_node():
     cluster = find_unread_failure(fail_share(1, unreachable, ("read", "write", "cas")))
-    mark = KnownFailure(cluster.signature, format=MarkFormat.CRASH_SITES)
+    mark = make_old_mark(cluster.signature, format=Naming.CRASH_SITES)
     node = find_unread_failure(fail_at_n2(error))
     assert (mark.match(cluster, "kv"), mark.match(node, "kv")) == (Match.SAME, Match.DIFFERENT)
 

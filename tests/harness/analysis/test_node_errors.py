@@ -4,12 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.error_signature import error_signature
 from splitbrain.harness.diagnosis.failure import Match, identify
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.signatures import (
     compute_violation_signatures,
 )
@@ -18,6 +17,7 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.reports.text.findings import format_finding_as_line, format_finding_for_terminal
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.aliases import list_aliases, make_old_mark
 from tests.support.harness.fake_campaign import find_mark_status
 from tests.support.harness.scripted_run import NIL, PANIC, STACK, ScriptedRun
 
@@ -216,7 +216,7 @@ def test_node_that_runs_but_does_not_serve_is_quoted(run, is_healed, outcome):
     assert finding.lines[:2] == ["n2 runs, but does not serve", "its first error: [WRN] Error decrypting stream 7"]
     if is_healed:
         assert compute_violation_signatures([finding]) == ("liveness/reads/node",)
-        assert finding.signature_in_1_3 == "liveness/reads/[WRN] Error decrypting stream #"
+        assert list_aliases(finding, "1.3") == ["liveness/reads/[WRN] Error decrypting stream #"]
 
 
 @pytest.mark.parametrize(
@@ -321,7 +321,7 @@ def test_signature_does_not_depend_on_the_length_of_paths(run, exits):
 @pytest.mark.parametrize("frame", ["", " in open_log"])
 def test_known_error_that_an_earlier_release_cut_short_still_matches(frame):
     start = "kv: exit/RuntimeError the log # cannot be recovered, because its shadow file # is missing. Do not"
-    known = [KnownFailure(f"{start} delet{frame}"), KnownFailure("kv: exit/signal 1")]
+    known = [make_old_mark(f"{start} delet{frame}"), make_old_mark("kv: exit/signal 1")]
     assert find_mark_status(known, f"{start} delete it{frame}", "kv") == "known"
     for other in (f"{start} move it{frame}", "kv: exit/signal 11"):
         assert find_mark_status(known, other, "kv") is None
@@ -343,7 +343,7 @@ def test_error_is_also_recognized_by_its_signature_in_earlier_releases(run, chec
     else:
         run.write_output("n1", 1, f"{error}\n")
     (finding,) = run.analyze_findings(log_errors=("FATAL",))
-    assert compute_earlier_finding_signature(finding) == f"{check}/{earlier}"
+    assert identify(finding).varying_alias == f"{check}/{earlier}"
     assert has_repeat(identify(replace(finding, **{field: earlier})), [finding])
 
 
@@ -361,8 +361,8 @@ def test_io_errors_of_rust_are_told_apart(run):
     run.exit_node("n2", 2, 'Error: Io(Os { code: 2, kind: NotFound, message: "No such file" })\n', crashed=True)
     first, second = map(identify, run.analyze_findings())
     assert first.signature == 'exit/Error Io(Os (code #, kind AlreadyExists, message "File exists"))'
-    assert second.former_signatures == ("exit/Error Io(Os #)/NotFound",)
-    assert KnownFailure("exit/Error Io(Os #)").match(first, "kv") is Match.SAME
+    assert list_aliases(second, "1.1") == ["exit/Error Io(Os #)/NotFound"]
+    assert make_old_mark("exit/Error Io(Os #)").match(first, "kv") is Match.SAME
 
 
 def test_another_io_error_of_rust_is_not_the_same_violation(run):
@@ -406,8 +406,8 @@ def test_routine_warning_does_not_name_a_node_that_does_not_serve(run, later, na
     run.log.final.unresponsive_nodes = [("register", "n2")]
     run.write_output("n2", 2, f'[WARN] no previous entry: error="not found"\n{later}')
     (finding,) = run.analyze_findings()
-    assert finding.signature_in_1_3 == f"liveness/reads/{name}".removesuffix("/")
-    assert "no previous entry" in finding.earlier_error
+    assert list_aliases(finding, "1.3") == [f"liveness/reads/{name}".removesuffix("/")]
+    assert "no previous entry" in list_aliases(finding, "1.0")[0]
 
 
 def test_signature_leaves_out_the_arrow_before_an_assertion() -> None:

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin import builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.store_setup import prepare_plan_adapter

@@ -19,10 +19,11 @@ from splitbrain.harness.campaigns.compare.paired_runs import compare_builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.nights import read_night
 from splitbrain.harness.campaigns.jobs import run_job
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run_result import RunResult

@@ -17,14 +17,15 @@ from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.commands.campaign import _print_campaign_summary
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.driver.scenario import decode_scenario
+from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.runner.run_result import make_run_result

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.compare.violations import BuildFailures, Excess
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typos_in_signatures
 from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
@@ -16,6 +16,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.driver.scenario import generate_scenario, record_failure
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
@@ -23,8 +24,10 @@ from splitbrain.harness.failures.same_failure import find_expected_failure, has_
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.aliases import make_aliases
 from tests.support.harness.crash_logs.recorder import HERE, read_logs
 from tests.support.harness.fake_campaign import make_result_with_findings, run_campaign_with_findings
+from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.scripted_run import capture_stack, judge_crash
 
 EVIDENCE_OF_1_1 = 'evidence = ["needs no conditions: its message identifies it"]\n'
@@ -85,7 +88,9 @@ def test_old_mark_that_matches_one_run_covers_the_same_error_in_the_others(tmp_p
     """Releases before 1.0 cut an error at a place that depended on the length of its paths."""
     crash = Finding(Outcome.VIOLATION, Check.EXIT, part="no start # is empty", evidence="n1 exited")
     write_old_mark(tmp_path, "exit/no start")
-    assert run_night(tmp_path, *(replace(crash, earlier_error=cut) for cut in cuts)) == ["known"]
+    assert run_night(tmp_path, *(replace(crash, aliases=make_aliases("1.0", f"exit/{cut}")) for cut in cuts)) == [
+        "known"
+    ]
 
 
 def test_one_crash_under_an_old_mark_can_be_marked_as_fixed(tmp_path):
@@ -98,7 +103,8 @@ def test_one_crash_under_an_old_mark_can_be_marked_as_fixed(tmp_path):
 
 def test_campaign_of_an_earlier_release_can_be_marked_after_the_upgrade(tmp_path):
     crash = list_crashes("silent")[0]
-    run_night(tmp_path, replace(crash, part="signal 11", former_signatures=(), signature_in_1_2=""))
+    run_night(tmp_path, replace(crash, part="signal 11", aliases=()))
+    update_json_file(tmp_path / "results/nightly/findings.json", version=1)
     triage(tmp_path, known_="all")
     assert run_night(tmp_path, crash) == ["known"]
 
@@ -189,6 +195,7 @@ def test_new_mark_and_scenario_do_not_cover_what_release_1_2_called_the_same(tmp
     other = crash_in("flush", "log_fatal", "load")
     assert run_night(tmp_path, other) == ["new"]
     expected = find_expected_failure(record_failure(generate_scenario(Plan()), None, [crash_in("flush", "main")]))
+    other = replace(other, aliases=())  # The plan of a new scenario asks for none.
     assert not has_headline(expected, [other])
     assert not BisectedFailure(expected).find_time_ns(make_result_with_findings(Plan(), other))
 
@@ -245,11 +252,13 @@ def test_merge_conflict_is_named(tmp_path, read):
 
 
 def test_mark_of_an_outage_from_release_1_3_covers_what_it_covered_and_warns_of_several(tmp_path, capsys):
-    outage = Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", signature_in_1_3="liveness/reads/ERROR no key")
+    outage = Finding(
+        Outcome.VIOLATION, Check.LIVENESS, "reads", aliases=make_aliases("1.3", "liveness/reads/ERROR no key")
+    )
     first, other = replace(outage, part="node"), replace(outage, part="no table")
-    write_old_mark(tmp_path, outage.signature_in_1_3, "format = 3\n")
+    write_old_mark(tmp_path, outage.aliases[0].signature, "format = 3\n")
     for finding in (first, other):
         assert run_night(tmp_path, finding) == ["known"]
         triage(tmp_path)
         assert ("2 different outages" in " ".join(capsys.readouterr().out.split())) == (finding is other)
-    assert has_headline(Failure(outage.signature_in_1_3), [first])
+    assert has_headline(Failure(outage.aliases[0].signature), [first])

@@ -15,13 +15,15 @@ from splitbrain.harness.campaigns.campaign_outcome import (
 )
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import read_campaign_summary
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import FailureExample, group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
@@ -32,6 +34,7 @@ from tests.support.harness.fake_campaign import (
     run_fake_campaign,
     run_nightly_campaign,
 )
+from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.scripted_nights import list_night_failures
 
 
@@ -126,6 +129,7 @@ def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Pa
     old_summary = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]).folder / "findings.json"
     without_sightings = old_summary.read_text().replace('"sighting', '"unknown')
     old_summary.write_text(without_sightings.replace('"stale-read/follower"', '"a stale read"'))
+    update_json_file(old_summary, version=1)
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
     (group,) = summarize_failure_groups(report)
     assert (group.signature, group.earlier_campaigns) == ("stale-read/follower", 1)
@@ -136,7 +140,9 @@ def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Pa
 
 def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
     fault = SimpleNamespace(kind="leaders-apart", family="partition")
-    monkeypatch.setattr(report_module, "read_run", lambda _: SimpleNamespace(metadata={"plan": {"led": False}}))
+    monkeypatch.setattr(
+        report_module, "read_run", lambda _: SimpleNamespace(stored=StoredRun(plan=Plan(has_leader=False)))
+    )
     monkeypatch.setattr(report_module, "list_faults_active_at_violation", lambda _: [fault])
     monkeypatch.setattr(report_module, "tell_story", lambda _: None)
     assert report_module._read_example_faults("a run").active == ["partial"]

@@ -10,13 +10,14 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.executors.local_process_pool import make_timed_out_job_result
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.output.junit import render_junit
 from splitbrain.harness.campaigns.scheduler import make_job_for_test_matrix_cell
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.run_dir import ResultsWriteError
+from tests.support.harness.aliases import make_old_mark
 from tests.support.harness.fake_campaign import (
     STALE_FOLLOWER_READ,
     FakeRunner,
@@ -38,7 +39,7 @@ def list_names(report):
 @pytest.mark.parametrize("seeds", ["1", "fresh 1"])
 @pytest.mark.parametrize("is_marked", [True, False])
 def test_only_a_known_failure_is_called_known(tmp_path, seeds, is_marked):
-    write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read")] * is_marked)
+    write_known_failures(tmp_path / "known.toml", [make_old_mark("stale-read")] * is_marked)
     runner = FakeRunner(lambda _: [Finding(Outcome.VIOLATION, Check.CONTROL), STALE_FOLLOWER_READ])
     report = run_fake_campaign(tmp_path, runner, Campaign("x", (Matrix(seeds=seeds),)))
     (result,) = parse_junit(report).findall(".//testcase/*")
@@ -47,7 +48,7 @@ def test_only_a_known_failure_is_called_known(tmp_path, seeds, is_marked):
 
 
 def test_tolerated_run_is_not_called_a_known_failure(tmp_path):
-    write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read")])
+    write_known_failures(tmp_path / "known.toml", [make_old_mark("stale-read")])
     idle = Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="elections", evidence="none")
     runner = FakeRunner(lambda _: {1: idle, 2: STALE_FOLLOWER_READ}.get(len(runner.runs)))
     report = run_fake_campaign(tmp_path, runner, Campaign("x", (Matrix(seeds="fresh 4"),), tolerate=1))

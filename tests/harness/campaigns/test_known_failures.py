@@ -10,13 +10,9 @@ import pytest
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import run_job
-from splitbrain.harness.campaigns.known_failures import (
-    KnownFailure,
-    TriageStatus,
-    read_known_failures,
-    write_known_failures,
-)
+from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.commands import triage
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import FakeRunner
@@ -60,7 +56,7 @@ def test_rewritten_entry_keeps_its_comments(tmp_path: Path) -> None:
     file = tmp_path / "known.toml"
     file.write_text('[[failure]]\nsignature = "exit/# died"  # Ann\'s\n')
     write_known_failures(file, [KnownFailure("a")])
-    assert file.read_text().startswith("# Ann's\n[[failure]]\n")
+    assert file.read_text().startswith('[[failure]]\nsignature = "a"  # Ann\'s\n')
 
 
 @pytest.mark.parametrize(

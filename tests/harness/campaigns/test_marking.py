@@ -15,12 +15,7 @@ from splitbrain.harness.campaigns import campaign_outcome, jobs
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix, Retention
 from splitbrain.harness.campaigns.failure_groups import GroupSummary, judge_group
-from splitbrain.harness.campaigns.known_failures import (
-    KnownFailure,
-    TriageStatus,
-    read_known_failures,
-    write_known_failures,
-)
+from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting
@@ -29,10 +24,12 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, identify
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial
 from splitbrain.harness.search.history_file import add_observations
 from splitbrain.harness.util.stats import wilson_interval
+from tests.support.harness.aliases import make_aliases, make_old_mark
 from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, FakeRunner, run_fake_campaign
 
 KNOWN, FIXED = TriageStatus.KNOWN, TriageStatus.FIXED
@@ -161,9 +158,9 @@ def test_widening_outlasts_the_runs_that_caused_it(tmp_path):
 
 def test_old_entry_is_narrowed_only_by_id_and_an_edited_one_never(tmp_path):
     file = tmp_path / "known.toml"
-    write_known_failures(file, [KnownFailure(LOST)])
+    write_known_failures(file, [make_old_mark(LOST)])
     (group,) = run_night(tmp_path, *DECISIVE_RUNS).groups
-    assert triage(tmp_path, known_="all") == (KnownFailure(LOST),)
+    assert triage(tmp_path, known_="all") == (make_old_mark(LOST),)
     (entry,) = triage(tmp_path, known_=group.id)
     assert entry.faults == ("power",)
     write_known_failures(file, [replace(entry, faults=())])
@@ -264,7 +261,7 @@ def test_new_mark_of_a_bare_signal_does_not_cover_a_crash_with_a_message():
     known = mark([], bare)
     assert specific.judge(known) == "new"
     assert len(mark(known, specific)) == 2
-    assert specific.judge([KnownFailure("exit/signal 6")]) == "known"
+    assert specific.judge([make_old_mark("exit/signal 6")]) == "known"
     assert specific.judge([replace(known[0], signature="exit")]) == "known"
 
 
@@ -292,15 +289,15 @@ def test_runs_expect_the_earlier_violations_of_their_campaign(tmp_path, monkeypa
     ],
 )
 def test_old_entry_covers_just_what_it_did(marked, seen, by_old_entry, by_new_mark):
-    for known, expected in (([KnownFailure(marked)], by_old_entry), (mark([], see(marked)), by_new_mark)):
+    for known, expected in (([make_old_mark(marked)], by_old_entry), (mark([], see(marked)), by_new_mark)):
         assert see(seen).judge(known) == expected
         mark(known, see(seen))
 
 
 def test_one_role_can_be_marked_as_known_beside_a_fixed_entry_for_all():
-    fixed, follower = KnownFailure("stale-read", status=FIXED), see("stale-read/follower")
+    fixed, follower = make_old_mark("stale-read", status=FIXED), see("stale-read/follower")
     assert see("stale-read/leader").judge(mark([fixed], follower)) == "back"
-    assert follower.judge([fixed, KnownFailure("stale-read/follower")]) == "back"
+    assert follower.judge([fixed, make_old_mark("stale-read/follower")]) == "back"
 
 
 def test_failure_is_back_only_in_a_night_after_its_mark(tmp_path, capsys):
@@ -342,10 +339,10 @@ def test_setting_stays_while_the_campaign_has_a_value_without_the_failure(passin
 
 
 def test_old_entry_named_after_a_routine_warning_covers_only_runs_with_it(tmp_path):
-    old = KnownFailure("liveness/reads/WARN no entry")
+    old = make_old_mark("liveness/reads/WARN no entry")
     write_known_failures(tmp_path / "known.toml", [old])
     silent = Finding(LOSS.outcome, "liveness", "reads", evidence="n1 does not serve")
-    warned = Run("kill", replace(silent, earlier_error="WARN no entry"))
+    warned = Run("kill", replace(silent, aliases=make_aliases("1.0", "liveness/reads/WARN no entry")))
     for other in (silent, replace(silent, part="ERROR the log has a gap")):
         assert run_night(tmp_path, warned, Run("kill", other)).outcome == "violation"
     assert run_night(tmp_path, warned).outcome == "pass"

@@ -15,12 +15,13 @@ from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisec
 from splitbrain.harness.campaigns.campaign_outcome import derive_night_lives, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.campaigns.output.overview import build_night_overview
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from tests.support.harness.fake_campaign import (
     INFRASTRUCTURE_PROBLEM,
     STALE_FOLLOWER_READ,

@@ -16,12 +16,13 @@ from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import campaign_outcome, job_dispatcher, samples
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
-from splitbrain.harness.campaigns.known_failures import TriageStatus, read_known_failures, write_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, identify
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import TriageStatus
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial
@@ -305,7 +306,7 @@ def test_end_of_avoiding_a_second_trigger_is_no_spread(tmp_path):
     assert run_night(tmp_path, [STALE] * 40, 60, suspects=[KILL, PAUSE] * 20).outcome == "pass"
 
 
-CRASH = Finding(Outcome.VIOLATION, Check.EXIT, part="boom/in apply", former_signatures=("exit/boom",))
+CRASH = Finding(Outcome.VIOLATION, Check.EXIT, part="boom/in apply")
 OFTEN, RARE = (ConditionSet((f"snapshots={value}",)) for value in ("often", "rare"))
 
 

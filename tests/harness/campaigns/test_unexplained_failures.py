@@ -11,7 +11,7 @@ from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_grou
 from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec, choose_seeds
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.campaigns.config import Campaign, Matrix, Retention
-from splitbrain.harness.campaigns.known_failures import KnownFailure, read_known_failures
+from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.seed_search import SeedSearchResult
 from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.series_output import print_results_of_runs
@@ -20,6 +20,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting, collect_signatures
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.sim.coverage.counters import Coverage

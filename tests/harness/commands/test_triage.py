@@ -12,17 +12,14 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
-from splitbrain.harness.campaigns.known_failures import (
-    KnownFailure,
-    TriageStatus,
-    read_known_failures,
-    write_known_failures,
-)
+from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.commands import triage
 from splitbrain.harness.commands.triage import find_campaign_folder
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.aliases import make_aliases
 from tests.support.harness.fake_campaign import (
     STALE_FOLLOWER_READ,
     run_campaign_with_findings,
@@ -129,7 +126,7 @@ def test_error_that_an_earlier_release_cut_short_stays_known_but_covers_no_other
 ) -> None:
     write_known_failures(tmp_path / "known.toml", [KnownFailure("exit/no start")])
     other = Finding(Outcome.VIOLATION, Check.EXIT, part="no start disk is damaged", evidence="n1 exited")
-    cut = replace(other, part="no start # is empty", earlier_error="no start")
+    cut = replace(other, part="no start # is empty", aliases=make_aliases("1.0", "exit/no start"))
     report = run_campaign_with_findings(tmp_path, [cut], [other])
     assert report.find_known_signatures(0) == {"exit/no start # is empty"}
     triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), json=True)

@@ -10,7 +10,8 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.chaos_strategies import STRATEGIES, STRATEGY_WEIGHTS
 from splitbrain.harness.config.random_sim_faults import FAULT_FREE_END_NS
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
-from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
+from splitbrain.harness.driver.scenario import encode_scenario
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.simenv.environment_parameters import Conditions

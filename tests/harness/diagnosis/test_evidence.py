@@ -5,10 +5,10 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.evidence import learn_conditions, learn_failures
 from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 
 LOSS = "lost-update"

@@ -14,12 +14,8 @@ from splitbrain.harness.cluster import Fault, OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop import create_run_loop_state, run_all_test_phases
 from splitbrain.harness.driver.recorder import MemoryRecording
-from splitbrain.harness.driver.scenario import (
-    build_replay_scenario,
-    decode_scenario,
-    encode_scenario,
-    generate_scenario,
-)
+from splitbrain.harness.driver.scenario import build_replay_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.scenario_validation import validate_scenario
 from splitbrain.harness.faults.scheduling.triggers import is_final_restart
 from splitbrain.harness.record.run_log import RunLog, create_empty_run_log

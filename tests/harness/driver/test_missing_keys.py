@@ -17,7 +17,8 @@ from splitbrain.harness.cluster import Completion, OperationAttempt
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.client_error_tracker import ErrorTracker, PersistentAdapterError
-from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError

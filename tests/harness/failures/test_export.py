@@ -12,7 +12,7 @@ from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import FailedCheck
-from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import export
 from splitbrain.harness.failures.export import (
     EXTRA_RUN_SECONDS,
@@ -20,6 +20,7 @@ from splitbrain.harness.failures.export import (
     convert_scenario_for_real_cluster,
 )
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults

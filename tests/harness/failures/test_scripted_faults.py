@@ -12,17 +12,14 @@ from msgspec.structs import replace
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
-from splitbrain.harness.campaigns.known_failures import (
-    KnownFailure,
-    read_known_failures,
-    write_known_failures,
-)
+from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario, unroll_rounds
 from splitbrain.harness.failures import replay

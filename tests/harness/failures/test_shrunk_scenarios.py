@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
-from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
+from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, simulate_and_summarize_failure
 from splitbrain.harness.failures.same_failure import find_expected_failure
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.outcome import Outcome

@@ -9,11 +9,11 @@ from itertools import combinations
 import pytest
 
 from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
-from splitbrain.harness.diagnosis.earlier_formats import migrate_legacy_failure_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.migrations.findings import parse_legacy_failure_messages, upgrade_findings
+from splitbrain.harness.migrations.signatures import migrate_legacy_failure_signature
 from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
 
 STALE_READ_REASON = (

@@ -8,12 +8,13 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.campaigns import jobs
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.cluster import OperationAttempt
 from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, may_turn_out_as
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting, Standstill
 from splitbrain.harness.diagnosis.signatures import select_failures
 from splitbrain.harness.runner import real_cluster_session, result_files

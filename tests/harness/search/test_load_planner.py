@@ -10,7 +10,8 @@ from splitbrain.checker import Verdict
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.config.plan import Plan, SearchChoices, Steering, make_plan
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.search.history import RequestKindStats, SearchHistory, SearchRunRecord, SearchTotals

@@ -17,16 +17,17 @@ from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import PlanRunner, run_job
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, find_deciding_entries
 from splitbrain.harness.campaigns.matrix import Cell, expand_campaign
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus, find_deciding_entries
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.text.findings import format_findings_as_lines
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
+from tests.support.harness.aliases import make_aliases
 from tests.support.harness.inline_pool import InlinePool
 
 SMALL_CAMPAIGN = Campaign(
@@ -132,5 +133,5 @@ def expand_to_cells(campaign: Campaign) -> tuple[Cell, ...]:
 def find_mark_status(
     known: Sequence[KnownFailure], signature: str, build: str, former: tuple[str, ...] = ()
 ) -> TriageStatus | None:
-    entries = find_deciding_entries(known, Failure(signature, former_signatures=former), build)
+    entries = find_deciding_entries(known, Failure(signature, aliases=make_aliases("1.1", *former)), build)
     return entries[0].status if entries else None

@@ -13,6 +13,7 @@ from splitbrain.harness.nodes.output import NodeOutput
 from splitbrain.harness.record.node_logs import record_log_positions, record_log_rules, record_shutdown_output
 from splitbrain.harness.record.run_log import create_empty_run_log
 from splitbrain.harness.util.units import SECOND
+from tests.support.harness.aliases import ALL_NAMINGS
 
 STACK = "\n\ngoroutine 1 [running]:\nmain.apply(0x0)\n\t/src/kv.go:4\n"
 PANIC = f"panic: the log has a gap at 17{STACK}"
@@ -25,7 +26,9 @@ class ScriptedRun:
 
     def __init__(self, folder):
         self.folder = folder
-        self.log = create_empty_run_log(Plan(nodes=3, system="store.py", workloads=("register",)), ())
+        self.log = create_empty_run_log(
+            Plan(nodes=3, system="store.py", workloads=("register",), alias_namings=ALL_NAMINGS), ()
+        )
         self.log.times.start_ns, self.log.ending.completed = START_NS, True
         self.log.operations.completions.append((0, "register", "read", "ok"))
         self.outputs = {}

@@ -53,7 +53,7 @@ GO = Runtime(
     HEADING,
     read,
     patterns=(
-        # `released.py` knows a pattern by its marker, so this one stays beside the next.
+        # `migrations/crashes/causes.py` knows a pattern by its marker, so this one stays beside the next.
         LogPattern(b"panic: runtime error: ", rf"panic: runtime error: {WITH_STACK}"),
         LogPattern(b"panic: ", rf"panic: {BUGS}{WITH_STACK}"),
         LogPattern(b"http: panic serving ", rf".*http: panic serving \S+ {BUGS}{WITH_STACK}"),

@@ -48,7 +48,7 @@ def _read_candidates(path: Path, node_folder: Path) -> Iterator[str]:
 
 
 def parse_frames(lines: Sequence[str]) -> tuple[Frame, ...]:
-    return tuple(replace(frame, function_in_1_2="") for frame in map(_parse_frame, lines) if frame)
+    return tuple(filter(None, map(_parse_frame, lines)))
 
 
 def _parse_frame(line: str) -> Frame | None:

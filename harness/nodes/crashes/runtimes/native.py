@@ -67,7 +67,7 @@ def _read_stack(text: str) -> tuple[Frame, ...]:
     start = next(filter(None, (pattern.search(own_text) for pattern in REDIS_STACKS)), None)
     stacks = (list(match_stack(pattern, text[start.end() if start else 0 :], MAX_PREAMBLE_LINES)) for pattern in FRAMES)
     matches = next(filter(None, stacks), [])
-    stack = [_make_printed_frame(**match.groupdict("")) for match in matches]
+    stack = list(map(parse_frame, matches))
     # A signal's trampoline has no symbol there. Unlike the start of a thread, it has the program's frames below it.
     for index, frame in enumerate(stack if matches and matches[0].re is BACKTRACE_FRAME else ()):
         below = stack[index + 1 :]
@@ -78,13 +78,9 @@ def _read_stack(text: str) -> tuple[Frame, ...]:
     return tuple(stack)
 
 
-def _make_printed_frame(title: str = "", **fields: str) -> Frame:
+def parse_frame(match: re.Match[str]) -> Frame:
     """backtrace(3) calls the program by its process title, such as "postgres: app 10.0.0.1(43191) COMMIT"."""
-    frame = make_frame(**fields)
-    if "(" not in title:
-        return frame
-    has_symbol = fields["symbol"] or fields["offset"]
-    return replace(frame, function_in_1_2=make_frame(title.partition("(")[2]).function if has_symbol else "")
+    return make_frame(**{name: text for name, text in match.groupdict("").items() if name != "title"})
 
 
 NATIVE = Runtime(

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from msgspec.structs import replace
-
 from splitbrain.harness.nodes.crashes.record import Clues, Crash, Frame, Origin
 from splitbrain.harness.nodes.crashes.runtimes.runtime import (
     LogPattern,
@@ -38,6 +36,8 @@ LIBRARY_BUGS = (
     r"|(?:misaligned|null) pointer dereference"
 )
 ROOT_CAUSE = re.compile(r"\n\nCaused by:(?:\n +(?:\d+: )?(.*))+")
+BACKTRACE_NOTE = "note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace"
+
 FRAME = re.compile(r"(?m)^ +\d+: +(?:0x\w+ - )?(?P<name>\S+|.*::.*|\S+<.*>)$(?:\n +at (?P<file>\S+))?")
 BACKTRACE = re.compile(r"(?m)^stack backtrace:\n(?: .*\n?)*")
 RAISER = re.compile(
@@ -57,6 +57,11 @@ def enable_backtraces(environment: Mapping[str, str]) -> dict[str, str]:
     return dict(environment) if "RUST_BACKTRACE" in environment else {**BACKTRACE_ENVIRONMENT, **environment}
 
 
+def drop_backtraces(lines: Sequence[str]) -> list[str]:
+    """Returns the lines as they are without `RUST_BACKTRACE`."""
+    return BACKTRACE.sub(f"{BACKTRACE_NOTE}\n", "\n".join(lines)).split("\n")
+
+
 def read(text: str) -> Crash:
     panic = next(filter(None, (pattern.match(text) for pattern in PANICS)), None)
     own_text = re.split(r"\n.*\bpanicked at ", text, maxsplit=1)[0]
@@ -64,12 +69,6 @@ def read(text: str) -> Crash:
     start = re.match(r"(?i)(?:.*\n){1,30}?stack backtrace:$", own_text, re.MULTILINE)
     matches = list(match_stack(FRAME, own_text[start.end() if start else 0 :], within_lines=4))
     stack = _keep_frames_without_lines([make_frame(match["name"], match["file"] or "") for match in matches])
-    # Release 1.2 stopped reading at a frame such as `load<u8, u8>`.
-    unread = (
-        i for i, match in enumerate(matches) if match["file"] and " " in match["name"] and "::" not in match["name"]
-    )
-    end = next(unread, len(stack))
-    stack = (*stack[:end], *(replace(frame, function_in_1_2="") for frame in stack[end:]))
     if not any("::" in frame.function for frame in stack):
         stack = ()
     if panic is None:
@@ -84,7 +83,7 @@ def _keep_frames_without_lines(stack: Sequence[Frame]) -> tuple[Frame, ...]:
     """Where the optimizer has merged the calls of several functions, a frame has no file, and perhaps a bare name."""
     end = max((index for index, frame in enumerate(stack) if frame.origin is Origin.STORE and frame.place), default=0)
     return tuple(
-        Frame(frame.function, may_inline=True, function_in_1_2="")
+        Frame(frame.function, may_inline=True)
         if index < end and frame.origin is Origin.RUNTIME and not frame.place and BARE_NAME.fullmatch(frame.function)
         else frame
         for index, frame in enumerate(stack)
@@ -113,7 +112,7 @@ def _qualify_frame(name: str, place: str) -> Frame:
     crate = "".join(f"{each.replace('-', '_')}::" for each in CRATE.findall(place))
     origin = choose_origin(logger=LOGGER.match(crate), runtime=STANDARD.match(crate), library=DEPENDENCY.search(place))
     function = re.sub(r"#\d+|<.*", "", name)
-    return Frame(f"{crate}{module}::{function}", place, origin, function_in_1_2="")
+    return Frame(f"{crate}{module}::{function}", place, origin)
 
 
 def _shorten_path(path: str) -> str:
@@ -128,7 +127,7 @@ RUST = Runtime(
     read,
     patterns=(
         LogPattern(b" panicked at ", rf"(?P<error>{PANICKED}'?(?:{BUGS}).*)"),
-        # The marker differs because `released.py` knows a pattern by it, and did not have this one.
+        # The marker differs because `migrations/crashes/causes.py` knows a pattern by it, and did not have this one.
         LogPattern(b"panicked at ", rf"(?P<error>{PANICKED}'?(?:{LIBRARY_BUGS}).*)"),
         LogPattern(b" panicked at ", rf"(?P<error>{PANICKED}.*)", may_be_deliberate=True),
     ),

@@ -8,10 +8,11 @@ import pytest
 
 from splitbrain.harness.adapters.preparation.git_builds import Repository
 from splitbrain.harness.campaigns.history.nights import CACHE_FOLDER
-from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
+from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.regressions import REGRESSIONS_HEADER
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.driver.scenario import Conditions, Scenario
 from splitbrain.harness.failures.bug_report import ISSUE_FILE, REPORT_FILE
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario

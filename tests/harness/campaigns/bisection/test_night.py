@@ -31,13 +31,13 @@ from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
 from splitbrain.harness.campaigns.bisection.subjects import SubjectFinder, select_exceeded_limits
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.records import ComparedBuilds, name_combinations
-from splitbrain.harness.campaigns.known_failures import UsualRate
 from splitbrain.harness.campaigns.output import writer
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.marks import UsualRate
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.outcome import Outcome

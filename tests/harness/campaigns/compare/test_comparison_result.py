@@ -46,7 +46,7 @@ def test_table_has_counts_shares_quantiles_and_ratios_with_intervals() -> None:
     assert rows["availability (share of operations answered)"][0].startswith("0.75  [0.75, 0.75]")
     assert rows["latency p50 (ms)"][2] == "2  [1.882, 2.125]"
     assert rows["failover time, median (s)"][0].startswith("0.5")
-    assert comparison.rows[-1].name == "without an answered write after a killed leader, median", "as in --json"
+    assert comparison.rows[-1].name == "failover time, median", "as in --json"
     markdown = render_comparison_markdown(comparison)
     assert "| latency p99 (ms) |" in markdown
     assert markdown.count("| violation |") == 4

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.outcome import Outcome
 from tests.support.harness.comparison_samples import compare_measured_runs, make_measured_run, make_runs_with_slowdown
 from tests.support.harness.scripted_comparison import DEFAULT_SPEC, compare_scripted

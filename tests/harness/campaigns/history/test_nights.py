@@ -29,6 +29,7 @@ from tests.support.harness.fake_campaign import (
     make_result_with_findings,
     run_fake_campaign,
 )
+from tests.support.harness.run_file_edits import update_json_file
 from tests.support.harness.scripted_nights import COMMIT_A, COMMIT_B, convert_to_release_1_2, play_night
 
 
@@ -74,6 +75,7 @@ def test_named_faults_of_an_earlier_release_keep_their_schedule_version(tmp_path
     convert_to_release_1_2(folder)
     metadata = folder / "campaign.json"
     metadata.write_text(re.sub(r',"schedule_version":\d', "", metadata.read_text()))
+    update_json_file(metadata, version=2)
     assert read_night(folder).combinations[0].combination == f"{new.combination}, schedule version 1"
 
 

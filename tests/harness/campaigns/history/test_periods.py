@@ -14,11 +14,12 @@ from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, HamperedRuns
 from splitbrain.harness.campaigns.history.states import State, list_failures
 from splitbrain.harness.campaigns.history.trends import trace_failure_rate, trace_speed
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate
+from tests.support.harness.aliases import make_aliases
 
 STALE = "stale-read"
 POWER = ConditionSet(faults=("power",))
@@ -131,7 +132,9 @@ def test_failure_that_this_release_has_renamed_is_not_gone():
     old, new = make_night("a", 20), make_night("b", 20)
     old.groups[0].sighting_counts.clear()
     (sighting,) = new.groups[0].sightings
-    renamed = replace(sighting, failure=replace(sighting.failure, signature="other", signature_in_1_3=STALE))
+    renamed = replace(
+        sighting, failure=replace(sighting.failure, signature="other", aliases=make_aliases("1.3", STALE))
+    )
     new.groups[0] = replace(new.groups[0], id="other", signature="other", sightings=[renamed])
     new.combinations[0].failures[:] = [(("other",), 20)]
     assert [(each.life.id, each.state) for each in follow(old, new)] == [("other", State.OPEN)]

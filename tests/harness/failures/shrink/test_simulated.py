@@ -17,8 +17,9 @@ from splitbrain.harness.campaigns.tallies import FailureBucket, FailureExample
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.failure import Failure
-from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.failures.shrink import passes, simulated
 from splitbrain.harness.failures.shrink.acceptance import AcceptanceRule
 from splitbrain.harness.failures.shrink.metrics import FailureRate

@@ -19,8 +19,8 @@ from splitbrain.harness.faults.compound.catalog import (
     list_supported_compound_faults,
 )
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script
-from splitbrain.harness.faults.recording.legacy import parse_script_step
 from splitbrain.harness.faults.step import Effect
+from splitbrain.harness.migrations.fault_steps import parse_script_step
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.run import simulate

@@ -6,6 +6,7 @@ import pytest
 
 from splitbrain.harness.diagnosis.failure import identify, needs_conditions
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
+from tests.support.harness.aliases import list_aliases
 from tests.support.harness.crash_logs.recorder import HERE, read_logs
 from tests.support.harness.scripted_run import ScriptedRun, capture_stack, judge_crash
 
@@ -34,8 +35,8 @@ def test_one_crash_has_one_signature_that_another_does_not_share_if_identified(p
         assert (judge_crash(text, status).last_words != judge_crash(*other).last_words) == MERGED[path.stem]
     else:
         assert first.signature != identify(judge_crash(*other)).signature
-    assert expected["1.1"] in first.former_signatures
-    assert first.signature_in_1_2 == expected.get("1.2", expected["now"])
+    assert expected["1.1"] in list_aliases(first, "1.1")
+    assert list_aliases(first, "1.2") == [expected.get("1.2", expected["now"])]
 
 
 def test_default_layout_of_each_runtime_is_identified():

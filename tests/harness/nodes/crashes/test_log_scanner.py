@@ -6,8 +6,8 @@ from textwrap import indent
 import pytest
 
 from splitbrain.harness.analysis.review.logged_errors import suggest_ignore_pattern
+from splitbrain.harness.migrations.crashes.causes import find_logged_frame
 from splitbrain.harness.nodes.crashes.log_scanner import scan_log
-from splitbrain.harness.nodes.crashes.released import find_logged_frame
 from splitbrain.harness.nodes.crashes.runtimes.catalog import RUNTIMES
 
 GO_STACK = (

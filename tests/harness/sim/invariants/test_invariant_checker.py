@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.harness.driver.scenario import decode_scenario
+from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
 from splitbrain.harness.sim.run import simulate
 from splitbrain.raftnode import configuration, elections

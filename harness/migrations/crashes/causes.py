@@ -1,7 +1,4 @@
-"""Reads crashes as release 1.1 did, so that its marks and scenarios cover what they covered. Do not improve it.
-
-It also gives exit events the keys that they had then.
-"""
+"""Finds the cause of an exit, and the frame of a logged error, as release 1.1 did."""
 
 from __future__ import annotations
 
@@ -24,8 +21,6 @@ from splitbrain.harness.nodes.crashes.record import Source
 from splitbrain.harness.nodes.error_lines import (
     ANSI_COLOUR_CODE,
     CRASH_LINE,
-    HANDLER_REPORT,
-    HANDLER_REPORT_LINES,
     MAX_LINE_BYTES,
     NETWORK_ERROR,
     PYTHON_TRACEBACK_HEADING,
@@ -70,12 +65,11 @@ GO_LOGGER_FRAME = re.compile(r"\b(\w?log|logrus|zerolog|zap|zapcore)\.|\.Panic\w
 
 
 def read_released_details(output: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Returns the fields that an exit event had then."""
     details: dict[str, Any] = {"last_lines": next((stream["lines"][-TAIL_LINES:] for stream in output), [])}
     causes = []
     for stream in output:
         lines = stream["lines"]
-        if report := next(filter(None, map(HANDLER_REPORT.search, lines[-HANDLER_REPORT_LINES:])), None):
-            details.setdefault("handler_report", shorten_for_quoting(report[0]))
         if "first_error" not in details and (error := find_first_error(lines)) is not None:
             details["first_error"] = error
             if frame := _find_error_frame(error, lines):

@@ -6,7 +6,7 @@ They have kills and pauses as actions, and the steps of a compound fault as line
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -88,7 +88,13 @@ WORDINGS = (
 )
 
 
-def read_legacy_steps(fault: RecordedFault, all_nodes: Sequence[str]) -> list[FaultStep]:
+def restore_steps(faults: Iterable[RecordedFault], all_nodes: Sequence[str]) -> None:
+    for fault in faults:
+        if not any(record.phase == FaultPhase.STEP and "step" in record.evidence for record in fault.phases):
+            fault.restored_steps = _read_steps(fault, fault.nodes or all_nodes)
+
+
+def _read_steps(fault: RecordedFault, all_nodes: Sequence[str]) -> list[FaultStep]:
     """Returns the steps without their lost files. `all_nodes` are the nodes that the fault could act on."""
     reported = _read_reported_steps(fault)
     if fault.family == CRASH_TYPE_NAME:

@@ -1,13 +1,4 @@
-"""Holds the rules by which the marks and signatures of earlier releases keep covering what they covered.
-
-| release | what differs from today |
-|---|---|
-| up to 0.2 | A signature was a phrase, such as "a stale read". It is converted when its file is loaded. |
-| before 1.0 | A node's error was cut short, at a place that depended on the length of its paths. |
-| up to 1.0 | A mark covered every signature that begins with its own, and had no conditions. |
-| 1.1 | A crash was named after its message alone. Today's findings list those names as `former_signatures`. |
-| 1.2 | A crash could have another site or gist. Today's findings have that name as `signature_in_1_2`. |
-| 1.3 | A name could come from a line nearby, or lack a number. Every mark also matches `signature_in_1_3`. |
+"""Converts the signatures of releases up to 0.2, which were phrases such as "a stale read".
 
 Nothing here may change, since it has to match files that users have committed.
 """
@@ -15,14 +6,10 @@ Nothing here may change, since it has to match files that users have committed.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
-from enum import IntEnum
+from collections.abc import Sequence
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.anomalies import AFTER_CRASH, MISSED_UPDATE
-from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.diagnosis.signatures import TRAILING_FRAME, has_message, parse_signature
-from splitbrain.harness.outcome import Check
+from splitbrain.harness.diagnosis.signatures import RECOVERY_STEPS, parse_signature
 
 # Each row holds a phrase from an old release's failure message, that release's label for the failure, and the current
 # label. The first row whose phrase occurs in the message is used.
@@ -106,7 +93,6 @@ RULES_SIGNED_BY_CAUSE = {
     "terms-rule",
     "vote-quorum",
 }
-RECOVERY_STEPS = ("election", "commit", "converge")
 ASSERTION_PREFIX = "assertion failed: "
 OLD_ASSERTION_SIGNATURE_PREFIX = "a node ended by itself: " + ASSERTION_PREFIX
 # These prefixes help to tell current failure labels from old ones, which need converting. An old label has the form
@@ -119,96 +105,6 @@ RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 NUMBER_OR_ELLIPSIS = re.compile(r"[\d\u2026]+")
 # This pattern matches an old message that ends with its cause, in the form "a node ...: <cause>".
 MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)
-# An entry that may have been cut short: a long error with a masked value. Shorter ones would cover unrelated errors.
-LONG_ERROR_ENTRY = re.compile(r"(?:[^/]*: )?(?:exit|log|liveness/reads)/(?=.*#).{80,}")
-_FIRST_SYMPTOMS = (
-    *(rules.STALE, rules.STALE_VALUE, rules.REPLACED_TWICE, rules.NO_ORDER, rules.WRONG_SUM),
-    *(MISSED_UPDATE, "incompatible-order"),
-)
-EARLIER_RULES = {
-    rules.LOST: (*_FIRST_SYMPTOMS, rules.DIVERGED),
-    rules.DIVERGED: (*_FIRST_SYMPTOMS, rules.LOST),
-    rules.VANISHED: (*_FIRST_SYMPTOMS, rules.DIVERGED),
-    rules.STALE_OR_LOST: (rules.STALE, rules.STALE_VALUE, rules.LOST),
-    rules.STALE: (rules.LOST, rules.STALE_VALUE, rules.STALE),  # The role may have been another one.
-}
-"""What an anomaly could be called in releases that named it after its first wrong response."""
-
-
-class MarkFormat(IntEnum):
-    """Says by whose rules an entry covers failures."""
-
-    PREFIXES = 1  # up to release 1.0
-    CONDITIONS = 2  # release 1.1, which named crashes after their messages
-    CRASH_SITES = 3  # release 1.2, and still all failures but crashes
-    OWN_FRAMES = 4  # for a crash that is not known by its name of 1.2, which other bugs may share
-
-
-def list_names_to_match(
-    mark_format: MarkFormat, name: str, signature: str, former_signatures: Sequence[str], *, is_fixed: bool
-) -> list[str]:
-    """Returns the names of a failure that a name in a mark of an earlier format may cover.
-
-    Such a mark knows a crash by its former name. One that a user wrote may have today's.
-    """
-    is_prefix = mark_format is MarkFormat.PREFIXES
-    may_be_current = not former_signatures or name == signature or (is_prefix and has_message(name))
-    candidates = [*former_signatures, signature] if may_be_current else former_signatures
-    if is_prefix:
-        return [seen for seen in candidates if f"{seen}/".startswith(f"{name}/") or is_cut_short(name, seen)]
-    if parse_signature(name).name == rules.STALE and not is_fixed:
-        return [seen for seen in candidates if parse_signature(seen).plain.name == rules.STALE]
-    return [seen for seen in candidates if has_message(name) or "/" not in name or not has_message(seen)]
-
-
-def can_overrule_wider_marks(signature: str, formats: Collection[MarkFormat]) -> bool:
-    """Among the marks of releases up to 1.0, only that of a loss after a crash overrules wider ones."""
-    return signature.endswith(f"/{AFTER_CRASH}") or any(each is not MarkFormat.PREFIXES for each in formats)
-
-
-def choose_mark_format(signature: str, former_signatures: Sequence[str], signature_in_1_2: str) -> MarkFormat:
-    """A stored campaign can be marked after an upgrade. Its crashes then have no former names, since theirs are."""
-    if signature_in_1_2:
-        return MarkFormat.OWN_FRAMES
-    is_crash = parse_signature(signature).rule in {Check.EXIT, Check.LOG, Check.ASSERTION}
-    return MarkFormat.CONDITIONS if is_crash and not former_signatures else MarkFormat.CRASH_SITES
-
-
-def find_current_signatures(names: Collection[str], renamed: Collection[tuple[str, str]]) -> set[str]:
-    """Returns what the errors in a mark from before 1.0 are called today, given pairs of earlier and current names.
-
-    The mark alone cannot be converted: an error that was cut short does not say how it went on. A signature that has
-    lost its error is left out: it would cover all others.
-    """
-    return {current for earlier, current in renamed if earlier in names and not earlier.startswith(f"{current}/")}
-
-
-def select_earlier_classes(names: Collection[str], signature: str) -> list[str]:
-    """Returns those of the names that a release up to 1.0 may have given to this failure. They do not cover it."""
-    parsed = parse_signature(signature)
-    earlier_rules = [parsed.store + rule for rule in EARLIER_RULES.get(parsed.rule, ())]
-    return sorted(name for name in names if name.partition("/")[0] in earlier_rules)
-
-
-def compute_earlier_finding_signature(finding: Finding) -> str | None:
-    """Returns the signature that a node's error had before 1.0, or None if its text has not changed."""
-    if not finding.earlier_error:
-        return None
-    rule = "" if finding.check == Check.LOG else finding.rule
-    return "/".join(part for part in (str(finding.check), rule, finding.earlier_error) if part)
-
-
-def is_cut_short(entry: str, signature: str) -> bool:
-    """Earlier releases cut an error at a place that depended on the length of its paths, and then added the frame.
-
-    Only a cut inside a word can be told from a complete error, which must not cover longer ones.
-    """
-    if not LONG_ERROR_ENTRY.fullmatch(entry):
-        return False
-    frame = match[0] if (match := TRAILING_FRAME.search(entry)) else ""
-    error = entry.removesuffix(frame)
-    is_inside_word = error[-1].isalpha() and signature[len(error) : len(error) + 1].isalpha()
-    return is_inside_word and signature.startswith(error) and signature.endswith(frame)
 
 
 def find_cause_in_message(message: str) -> str | None:

@@ -1,1 +1,0 @@
-../../examples/d_engine/d_engine.py

@@ -1,1 +1,0 @@
-../../examples/mongodb/mongodb.py

@@ -1,1 +1,0 @@
-../../examples/mysql/mysql.py

@@ -1,1 +1,0 @@
-../../examples/nomad/nomad.py

@@ -1,1 +1,0 @@
-../../examples/vault/vault.py
