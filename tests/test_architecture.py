@@ -172,6 +172,7 @@ LOADERS = {
     "campaigns.matrix",  # regressions.toml
     "campaigns.progress_journal",  # campaign.json and runs.jsonl
     "failures.scenario_file",  # scenario.json
+    "reports.causes.experiment",  # experiment.json
     "reports.run_loader",  # cluster.jsonl and faults.jsonl
     "reports.stored_run",  # run.json
     "runner.run_log_file",  # run-log.json.gz

@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.oddities import describe_oddities
 from splitbrain.harness.analysis.pass_criteria import describe_unread_nodes
 from splitbrain.harness.analysis.slumps import SlumpDetector
 from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import OMISSION_REASON
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionKind, ConditionSet
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
@@ -39,7 +40,7 @@ def list_caveats(log: RunLog, verdicts: Mapping[str, Verdict], slumps: SlumpDete
     if reason := log.ending.missed_demand:
         caveats.append(f"the load ended early, since {reason}")
     caveats += _describe_unread_replicas(log)
-    caveats += _describe_disabled_requests(log)
+    caveats += (caveat for _, caveat in _describe_disabled_requests(log))
     caveats += describe_untested_durability(log)
     caveats += describe_idle_cuts(log)
     caveats += describe_oddities(log, slumps or SlumpDetector.from_log(log))
@@ -61,7 +62,13 @@ def _describe_clock_steps(log: RunLog) -> Iterator[str]:
         yield f"the host's clock stepped by {first}{more}; that counts as a clock fault"
 
 
-def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
+def list_search_caveats(log: RunLog) -> list[str]:
+    """Returns those caveats of a pass that only say what the search has left out in this run."""
+    return [caveat for reason, caveat in _describe_disabled_requests(log) if reason == OMISSION_REASON]
+
+
+def _describe_disabled_requests(log: RunLog) -> Iterator[tuple[str, str]]:
+    """Yields each reason with its caveat."""
     sent = {f for _, f in log.operation_kinds}
     kinds_by_reason: dict[str, list[str]] = {}
     disabled, declared = log.plan.disabled_requests, log.plan.list_request_kinds()
@@ -72,9 +79,9 @@ def _describe_disabled_requests(log: RunLog) -> Iterator[str]:
         if kind not in sent:  # Another workload may need an operation of the same name.
             kinds_by_reason.setdefault(reason, []).append(kind)
     if kinds_by_reason.pop(NOT_IN_CLIENT, None):
-        yield f"not tested: the kinds of request {NOT_IN_CLIENT}; see `list requests --system ADAPTER`"
+        yield NOT_IN_CLIENT, f"not tested: the kinds of request {NOT_IN_CLIENT}; see `list requests --system ADAPTER`"
     for reason, kinds in kinds_by_reason.items():
-        yield f"kinds of request not tested ({reason}): {join_with_and(kinds)}"
+        yield reason, f"kinds of request not tested ({reason}): {join_with_and(kinds)}"
 
 
 def _describe_unread_roles(log: RunLog) -> Iterator[str]:

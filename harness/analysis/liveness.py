@@ -80,7 +80,8 @@ def check_early_end(log: RunLog) -> Iterator[Outage]:
     """Yields what has kept the loop from going on."""
     end_ns = log.last_completion_ns
     if stuck := log.recovery.stuck_step:
-        yield Outage(_make_finding(stuck[0], [stuck[1]]), Extent.CLUSTER, end_ns, end_ns)
+        finding = replace(_make_finding(stuck[0], [stuck[1]]), first_start_crash=log.recovery.first_start_crash)
+        yield Outage(finding, Extent.CLUSTER, end_ns, end_ns)
     if failure := log.operations.adapter_failure:
         workload, f, error = failure
         has_worked = any(each[1:] == (workload, f, "ok") for each in log.operations.completions)

@@ -91,15 +91,20 @@ def list_stretches(log: RunLog, periods: Sequence[MajorityPeriod]) -> list[Stret
     return stretches
 
 
-def name_absence(log: RunLog, period: MajorityPeriod) -> str:
-    """Says who was out, and which part each node had then, as in "n1 leader, n3 follower"."""
-    names = []
+def list_absent_nodes(log: RunLog, period: MajorityPeriod) -> dict[str, str]:
+    """Returns who was out, with the part that each node had then: "leader", "follower" or "node"."""
+    parts = {}
     for node in sorted(set(log.plan.node_ids) - period.majority):
         role = log.plan.topology.role_of(node)
         since_ns = min((step.start_ns for step in period.steps if step.touches(node)), default=period.start_ns)
         is_leader = log.leader_before(since_ns, role)[1] == node
-        names.append(f"{node} {'leader' if is_leader else 'follower' if role.has_leader else 'node'}")
-    return ", ".join(names)
+        parts[node] = "leader" if is_leader else "follower" if role.has_leader else "node"
+    return parts
+
+
+def name_absence(log: RunLog, period: MajorityPeriod) -> str:
+    """Returns its key in the search history, such as "n1 leader, n3 follower"."""
+    return ", ".join(f"{node} {part}" for node, part in list_absent_nodes(log, period).items())
 
 
 def find_lost_data(log: RunLog, period: MajorityPeriod) -> str | None:

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from splitbrain.harness.analysis.collapses import Collapse
-from splitbrain.harness.analysis.majorities import MajorityPeriod, name_absence
+from splitbrain.harness.analysis.majorities import MajorityPeriod, list_absent_nodes
 from splitbrain.harness.analysis.majority_service import UPDATES, MajorityService
 from splitbrain.harness.analysis.obligations import Obligation, Stake, find_obligation
 from splitbrain.harness.analysis.outages import Absence, Extent, Outage
@@ -98,9 +98,9 @@ def _iter_node_outages(
 def _make_outage(
     log: RunLog, served: MajorityService, period: MajorityPeriod, pause: Pause, service: Service = UPDATES
 ) -> Outage:
-    absence, node, (start_ns, end_ns) = name_absence(log, period), service.node, pause.unserved
-    first_out, condition = absence.partition(" ")[0], period.describe()
-    part = f"without-{next(name for name in ('leader', 'follower', 'node') if f' {name}' in absence)}"
+    absent, node, (start_ns, end_ns) = list_absent_nodes(log, period), service.node, pause.unserved
+    first_out, condition = next(iter(absent)), period.describe()
+    part = f"without-{next(name for name in ('leader', 'follower', 'node') if name in absent.values())}"
     if period.sick_fault:
         part, condition = period.sick_fault.kind, COMPOUND_FAULTS[period.sick_fault.kind].sickness.format(first_out)
     subject, requests = "no update succeeded", [*pause.failures, *pause.held]

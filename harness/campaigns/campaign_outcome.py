@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Sequence
-from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,6 +22,7 @@ from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.history.lives import Life
 from splitbrain.harness.campaigns.history.night_counts import count_combinations
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights
+from splitbrain.harness.campaigns.history.periods import Period
 from splitbrain.harness.campaigns.history.records import BrokenBuild, CombinationRuns
 from splitbrain.harness.campaigns.history.states import FailureState
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
@@ -39,6 +39,8 @@ from splitbrain.harness.campaigns.rates import Rise, find_rises
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureExample, FailureGroup
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.evidence import Evidence
 from splitbrain.harness.diagnosis.findings import worst_outcome
 from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
@@ -257,11 +259,8 @@ def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
     summaries = []
     for summary in sketch.groups:
         life, evidence = lives[summary.id], learn_from_nights(summary.all_signatures, nights)
-        lines = [support.describe() for support in evidence.needed]
-        described = replace(summary, needs=evidence.conditions, evidence=lines)
-        summaries.append(
-            _add_past(report, groups[summary.id], described, FailureState(life, life.find_period(summary)))
-        )
+        described = _add_past(groups[summary.id], summary, FailureState(life, life.find_period(summary)))
+        summaries.append(_add_cause(report, groups[summary.id], described, evidence, life.find_period(summary)))
     earlier_campaigns = read_earlier_nights(report.folder, report.metadata.campaign)
     summaries = add_covered_crashes(summaries, earlier_campaigns, report.known)
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
@@ -274,29 +273,40 @@ def derive_night_lives(report: CampaignReport, groups: Sequence[GroupSummary]) -
     )
 
 
-def _add_past(
-    report: CampaignReport, group: FailureGroup, summary: GroupSummary, failure: FailureState
-) -> GroupSummary:
-    example, evidence = group.best_bucket.example, summary.evidence
+def _add_past(group: FailureGroup, summary: GroupSummary, failure: FailureState) -> GroupSummary:
+    example = group.best_bucket.example
     # No commit has planted a bug, and the beginning of a known failure is not that of its rise.
     is_bisectable = not example.build.startswith("bug:") and group.status != GroupStatus.KNOWN
-    cause = _describe_cause(example, evidence) if example.is_primary else _describe_shared_run(report, group, evidence)
-    if example.is_primary and _is_cause_decided(example):
-        kept_cause = f"{cause}\nfound on {report.metadata.began[:10]}"
-    else:
-        earlier = (each.group.kept_cause for each in reversed(failure.period.sightings) if each.group)
-        kept_cause = next(filter(None, earlier), "")
-        cause = kept_cause or cause
     return replace(
         summary,
         active_faults=_read_example_faults(example.run).active,
-        cause=cause,
-        kept_cause=kept_cause,
         first_seen=failure.first_seen,
         last_without=failure.last_without,
         earlier_campaigns=failure.period.night_count - 1,
         since=failure.describe_start(),
         commit_range=failure.commit_range if is_bisectable else None,
+    )
+
+
+def _add_cause(
+    report: CampaignReport, group: FailureGroup, summary: GroupSummary, evidence: Evidence, period: Period
+) -> GroupSummary:
+    example = group.best_bucket.example
+    cause = _describe_cause(example, evidence) if example.is_primary else _describe_shared_run(report, group, evidence)
+    earlier = (each.group for each in reversed(period.sightings) if each.group and each.group.kept_cause)
+    kept = _Cause("")
+    if example.is_primary and _is_cause_decided(example):
+        kept = _Cause(f"{cause.text}\nfound on {report.metadata.began[:10]}", cause.needs)
+    elif latest := next(earlier, None):
+        cause = kept = _Cause(latest.kept_cause, latest.kept_needs)
+    return replace(
+        summary,
+        needs=evidence.conditions,
+        evidence=[support.describe() for support in evidence.needed],
+        stated_evidence=[support.describe() for support in evidence.needed if support.condition in set(cause.needs)],
+        cause=cause.text,
+        kept_cause=kept.text,
+        kept_needs=kept.needs,
     )
 
 
@@ -318,32 +328,38 @@ def _is_cause_decided(example: FailureExample) -> bool:
     return experiment is not None and experiment.conclusion != Conclusion.UNDECIDED
 
 
-def _describe_cause(example: FailureExample, evidence: Sequence[str] = ()) -> str:
+class _Cause(NamedTuple):
+    text: str
+    needs: ConditionSet = ConditionSet()  # that the text states
+
+
+def _describe_cause(example: FailureExample, evidence: Evidence) -> _Cause:
     if not example.run:
-        return ""
+        return _Cause("")
     experiment = read_experiment(Path(example.run))
-    lines = experiment.lines if experiment else []
+    lines, needs = (experiment.lines, experiment.needs) if experiment else ([], ConditionSet())
     if _is_cause_decided(example):
-        return "\n".join(lines)
-    if step := _find_first_start_crash(example) or _read_example_faults(example.run).suspect_step:
-        lines = [*(lines or evidence or ["not known"]), f"before it: {step}"]
-    return "\n".join(lines)
+        return _Cause("\n".join(lines), needs)
+    if step := _describe_first_start_crash(example) or _read_example_faults(example.run).suspect_step:
+        if not lines:
+            lines, needs = [support.describe() for support in evidence.needed] or ["not known"], evidence.conditions
+        lines.append(f"before it: {step}")
+    return _Cause("\n".join(lines), needs)
 
 
-def _find_first_start_crash(example: FailureExample) -> str | None:
-    """Returns what the failure's message says about a crash in a first start. The run's story lacks that step."""
-    for crash, fact in pairwise(example.reason.split("; ")):
-        if fact == FIRST_START_FACTS[0]:
-            return f"{crash}; {fact}"
-    return None
+def _describe_first_start_crash(example: FailureExample) -> str:
+    """The run's story lacks that step."""
+    return example.first_start_crash and f"{example.first_start_crash}; {FIRST_START_FACTS[0]}"
 
 
-def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: Sequence[str]) -> str:
+def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: Evidence) -> _Cause:
     """Names the other groups with the same example run. One bug often causes several errors."""
     run = group.best_bucket.example.run
     others = [other.id for other in report.groups if other.id != group.id and other.best_bucket.example.run == run]
-    cause = "; ".join(evidence) or "not known"
-    return f"{cause}; the same run also shows {join_with_and(others)}" if run and others else ""
+    if not (run and others):
+        return _Cause("")
+    cause = "; ".join(support.describe() for support in evidence.needed) or "not known"
+    return _Cause(f"{cause}; the same run also shows {join_with_and(others)}", evidence.conditions)
 
 
 class _ExampleFaults(NamedTuple):

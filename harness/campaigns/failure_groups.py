@@ -100,10 +100,14 @@ class GroupSummary(msgspec.Struct, frozen=True):
     kept_scenario: str = ""  # the file of a scenario of the campaign that has shown it
     needs: ConditionSet = ConditionSet()
     evidence: list[str] = []  # for `needs`
+    stated_evidence: list[str] = []  # those lines whose need `cause` states too, perhaps with other counts
     differences: list[str] = []  # from the marks that have its anomaly, but do not cover it or its rate
     warnings: list[str] = []  # about the marks that cover it
     last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
     kept_cause: str = ""  # what the latest experiment that decided has shown, in this night or an earlier one
+    kept_needs: ConditionSet = ConditionSet()  # that it states
+    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
+    is_simulated: bool = False  # whether that run is
     is_primary: bool = True  # whether the report of `run` is about this failure
     is_unexplained: bool = False  # whether the runs that give it its status prove no violation
     combinations: list[str] = []  # in which it occurred, as the history names them
@@ -112,7 +116,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
 
     @property
     def remarks(self) -> list[str]:
-        evidence = [line for line in self.evidence if not self._is_stated_by_cause(line)]
+        evidence = [line for line in self.evidence if line not in self.stated_evidence]
         distinct = _drop_near_repeats(self.last_words)[:MAX_LAST_WORDS]
         words = [f"last words: {each}" for each in distinct]
         if len(self.last_words) > len(distinct):
@@ -122,11 +126,6 @@ class GroupSummary(msgspec.Struct, frozen=True):
         is_open = self.is_unexplained and self.status in {GroupStatus.NEW, GroupStatus.BACK}
         advice = [advise_on_unexplained(self.id)] if is_open else []
         return [*advice, *self.differences, *evidence, *words, *(f"warning: {warning}" for warning in self.warnings)]
-
-    def _is_stated_by_cause(self, evidence: str) -> bool:
-        """The counts after the colon may differ, since an experiment and the nights do not weigh the same runs."""
-        need, colon, _ = evidence.rpartition(": ")
-        return (need + colon or evidence) in self.cause
 
     @property
     def title(self) -> str:

@@ -195,18 +195,26 @@ def _list_fitting_setups(entry: KnownFailure, sample: Sample) -> list[str]:
 
     A name has the build and the settings only as far as other rows of the matrix differ in them.
     """
-    words, rest = _list_words(sample.target.name), sample.setup.partition(" on ")[2]
+    words, rest = _list_words(sample.target.name), split_setup(sample.setup)[1]
     fitting = {
         setup
         for setup in (rate.setup for rate in entry.rates)
-        if setup == sample.setup or (setup.partition(" on ")[2] == rest and _list_words(setup) <= words)
+        if setup == sample.setup or (split_setup(setup)[1] == rest and _list_words(setup) <= words)
     }
     return sorted(fitting, key=lambda setup: (-len(_list_words(setup)), setup))
 
 
+def split_setup(setup: str) -> tuple[set[str], str]:
+    """Returns the store, build and settings with which the name begins, and the rest.
+
+    The name is no message but a key, which users' marks store. So its form must not change.
+    """
+    target, _, rest = setup.partition(" on ")
+    return set(target.split()) - {DEFAULT_BUILD}, rest
+
+
 def _list_words(setup: str) -> set[str]:
-    """Returns the store, build and settings with which the name begins."""
-    return set(setup.partition(" on ")[0].split()) - {DEFAULT_BUILD}
+    return split_setup(setup)[0]
 
 
 def _select_unrated_runs(sample: Sample, rates: Iterable[UsualRate]) -> Sample:

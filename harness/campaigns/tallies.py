@@ -30,7 +30,7 @@ from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import find_group_signature, identify
 from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, select_failures
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
@@ -39,6 +39,7 @@ from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.errors import CANNOT_BE_BUILT, blames_build
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
@@ -72,6 +73,8 @@ class FailureExample(msgspec.Struct, frozen=True):
     is_primary: bool = True  # whether the run's report and its experiment are about this failure
     is_from_experiment: bool = False
     is_unexplained: bool = False
+    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
+    first_start_crash: str = ""  # see `Finding`
 
     @property
     def rank(self) -> tuple[bool, bool, bool, bool, int]:
@@ -94,6 +97,8 @@ class FailureBucket(msgspec.Struct):
     examples: dict[TargetSighting, FailureExample] = {}
     status: GroupStatus = GroupStatus.NEW
     is_unexplained: bool = False
+    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
+    first_start_crash: str = ""  # see `Finding`
 
     @property
     def runs(self) -> int:
@@ -384,6 +389,7 @@ class CampaignResults:
             command = format_command_to_repeat_run(cell.plan, Path(run_folder), result.record.command, row.outcome)
         else:
             run_folder, command = "", format_rerun_command_outside_campaign(cell.make_plan_for_seed(row.seed))
+        finding = select_failures(result.record.findings).get(plain_signature)
         return FailureExample(
             result.cell,
             row.seed,
@@ -394,6 +400,8 @@ class CampaignResults:
             run_folder,
             is_primary=plain_signature in row.signatures[:1],
             is_unexplained=plain_signature in row.unexplained,
+            is_replay=bool(row.run) and (bool(cell.scenario) or should_track_faults_across_runs(cell.plan)),
+            first_start_crash=finding.first_start_crash if finding else "",
         )
 
     def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
@@ -424,6 +432,8 @@ class CampaignResults:
             scenario="",
             story=(),
             is_primary=other.is_primary,
+            is_replay=True,
+            first_start_crash=other.finding.first_start_crash,
             is_from_experiment=True,
         )
         sighting = self.targets[subject.cell].make_sighting(other.signature, other.conditions, [other.finding])

@@ -85,6 +85,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     is_update_unknown: bool = False  # The response does not show which update it lacks, as in a counter.
     occurs_without_loss: bool = False  # for an ignored condition that no lost update explains
     is_about_depth: bool = False  # for a missed pass criterion that only asks for more load or more faults
+    first_start_crash: str = ""  # describes the crash in the cluster's first start that this failure has followed
     aliases: tuple[Alias, ...] = ()
     stack: tuple[str, ...] = ()  # of a crash, innermost first
     call_paths: tuple[tuple[str, ...], ...] = ()  # of each occurrence of a crash: its function and callers

@@ -21,7 +21,7 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
 from splitbrain.harness.faults.descriptions import choose_is_or_are_by_count
-from splitbrain.harness.reports.text.findings import format_finding_as_line
+from splitbrain.harness.reports.text.findings import drop_safety_label, format_finding_as_line
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
@@ -105,7 +105,7 @@ def summarize_simulation(faults: Sequence[Fault], simulation: TracedSimulation) 
     run = simulation.run
     if run.failure is None:
         return ()
-    violation = format_finding_as_line(run.analysis.findings[0]).removeprefix("safety: ").splitlines()[0]
+    violation = drop_safety_label(format_finding_as_line(run.analysis.findings[0])).splitlines()[0]
     events = [
         *_summarize_node_events(simulation.events),
         *_summarize_operations(run.history),

@@ -16,6 +16,7 @@ from splitbrain.harness.diagnosis.signatures import parse_signature, select_fail
 from splitbrain.harness.migrations.findings import parse_legacy_failure_messages, upgrade_findings
 from splitbrain.harness.migrations.namings import Naming, upgrade_names
 from splitbrain.harness.migrations.plans import upgrade_plan
+from splitbrain.harness.migrations.runs import add_search_caveats
 from splitbrain.harness.migrations.signatures import migrate_legacy_failure_signature, migrate_legacy_failure_signatures
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
@@ -33,7 +34,7 @@ def upgrade_job_result(
     job: dict[str, Any], format_failures: Callable[[Mapping[str, Finding]], dict[str, str]]
 ) -> dict[str, Any]:
     """Takes a line of a journal. Releases up to 0.2 described each failure only by a message."""
-    record = upgrade_names(job["record"])
+    record = add_search_caveats(upgrade_names(job["record"]))
     if record["outcome"] != Outcome.PASS:
         record["findings"] = upgrade_findings(record)
     for row in job["rows"]:
@@ -49,7 +50,8 @@ def upgrade_job_result(
 def upgrade_summary(summary: dict[str, Any]) -> dict[str, Any]:
     """Takes a findings.json."""
     upgraded = upgrade_names(summary)
-    return {**upgraded, "groups": list(map(_upgrade_group, upgraded.get("groups", ())))}
+    groups = [_upgrade_group(group) | _read_wording(group) for group in upgraded.get("groups", ())]
+    return {**upgraded, "groups": groups, "combinations": list(map(_add_hampered, upgraded.get("combinations", ())))}
 
 
 def upgrade_comparison(comparison: dict[str, Any]) -> dict[str, Any]:
@@ -72,6 +74,27 @@ def _upgrade_group(stored: dict[str, Any]) -> dict[str, Any]:
     pairs = shown or list(itertools.product(stored["builds"], [signature, *others]))
     sightings = map(_upgrade_sighting, stored.get("sightings") or _infer_sightings(pairs))
     return stored | {"signature": signature, "also": others, "shown": shown, "sightings": list(sightings)}
+
+
+def _read_wording(group: dict[str, Any]) -> dict[str, Any]:
+    """Returns the facts that only the group's texts had."""
+    command, evidence, cause = group.get("command", ""), group.get("evidence", []), group.get("cause", "")
+    stated = [line for line in evidence if ("".join(line.rpartition(": ")[:2]) or line) in cause]
+    return {
+        "is_replay": " replay " in command,
+        "is_simulated": " --cluster sim" in command,
+        "stated_evidence": stated,
+        "kept_needs": group.get("needs", {}) if group.get("kept_cause") and stated == evidence else {},
+    }
+
+
+def _add_hampered(runs: dict[str, Any]) -> dict[str, Any]:
+    """Release 1.3 did not record what chaos on real nodes avoided. So no such run shows that a failure is gone."""
+    if runs.get("hampered") is not None:
+        return runs
+    is_steered = "chaos" in runs["combination"] and " on sim" not in runs["combination"]
+    every_run = {"signatures": [], "avoided": {}, "is_cut_short": True, "count": runs["judged"]}
+    return runs | {"hampered": [every_run] if is_steered else []}
 
 
 def _infer_sightings(signatures_by_build: list[tuple[str, str]]) -> Iterator[dict[str, Any]]:

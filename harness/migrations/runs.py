@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_build
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import identify_primary
 from splitbrain.harness.event_kinds import EXIT_EVENTS, EventKind
 from splitbrain.harness.migrations.findings import parse_legacy_failure_messages, upgrade_findings
@@ -19,6 +20,8 @@ from splitbrain.harness.migrations.namings import Naming, list_needed_namings, u
 from splitbrain.harness.migrations.plans import upgrade_plan
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.record.subjects import CpuWait
+
+OMITTED_BY_SEARCH = "left out by the search in this run"
 
 
 def upgrade_run_json(content: dict[str, Any]) -> dict[str, Any]:
@@ -37,7 +40,7 @@ def upgrade_run_json(content: dict[str, Any]) -> dict[str, Any]:
             has_own_frames = any(alias.naming == Naming.CRASH_SITES for alias in primary.aliases)
             upgraded["plan"]["alias_namings"] = list_needed_namings(primary.signature, has_own_frames=has_own_frames)
     upgraded["is_unexamined"] = bool(_get_table(run, "plan").get("stop_at_violation")) and "examination" not in run
-    return run | upgraded
+    return add_search_caveats(run | upgraded)
 
 
 def upgrade_cluster_event(event: dict[str, Any]) -> dict[str, Any]:
@@ -49,6 +52,25 @@ def upgrade_cluster_event(event: dict[str, Any]) -> dict[str, Any]:
         return event
     (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
     return {**event, "rule": finding.rule, "evidence": finding.evidence}
+
+
+def add_search_caveats(result: dict[str, Any]) -> dict[str, Any]:
+    """Only their wording told these caveats from the others."""
+    caveats = result.get("caveats")
+    if not isinstance(caveats, list):
+        return result
+    return {"search_caveats": [each for each in caveats if OMITTED_BY_SEARCH in str(each)]} | result
+
+
+def upgrade_experiment(experiment: dict[str, Any]) -> dict[str, Any]:
+    """Only the whole sentence was stored."""
+    needs = msgspec.convert(experiment.get("needs", {}), ConditionSet)
+    starts = {f"needs {condition.describe()}{mark} ": condition for condition in needs for mark in ":,"}
+    clauses = [
+        {"text": text, "need": next((need for start, need in starts.items() if text.startswith(start)), None)}
+        for text in experiment["sentence"].split("; ")
+    ]
+    return {**upgrade_names(experiment), "clauses": clauses}
 
 
 def upgrade_run_log(log: dict[str, Any]) -> dict[str, Any]:

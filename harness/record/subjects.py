@@ -77,6 +77,7 @@ class Recovery(msgspec.Struct):
     outage_ns: dict[str, int] = {}  # for how long the final "reads" were seen to fail, if they came back
     # A step that the nodes provably did not take, such as "commit" in the simulator, and what they showed.
     stuck_step: tuple[str, str] | None = None
+    first_start_crash: str = ""  # describes it, if the cluster came up only without it
     has_lacked_probe: bool = False  # Reads lagged after the final restart, and no workload could send an update.
     standstill: Standstill | None = None  # a wait in vain, with or without the overtime
 

@@ -53,6 +53,7 @@ class RunFacts(msgspec.Struct, kw_only=True):
     longest_pause_seconds: float | None = None
     examination: list[ExaminedKey] = []
     caveats: list[str] = []  # what the run did not test or check, and the checker's warnings
+    search_caveats: list[str] = []  # those that only say what the search has left out in this run
     adapter_check_skipped: bool = False
     # Warnings from the test of the adapter that precedes a run. Either the adapter or the store may be at fault,
     # because that test cannot tell which.

@@ -27,7 +27,7 @@ from splitbrain.harness.reports.node_outages import list_downtimes_after_exits, 
 from splitbrain.harness.reports.records import COMPLETION_TYPES, NodeInterval, RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.text.faults import format_fault_targets
-from splitbrain.harness.reports.text.findings import format_finding_as_line
+from splitbrain.harness.reports.text.findings import drop_safety_label, format_finding_as_line
 from splitbrain.harness.reports.text.operations import (
     format_operation,
     format_value_without_quotes,
@@ -307,7 +307,7 @@ def _mark_node_failure(story: Story | None) -> TimelineInvariantMarker | None:
     if story is None or story.incident.symptom is not Symptom.NODE_FAILURE:
         return None
     finding = story.incident.finding
-    message = format_finding_as_line(finding).removeprefix("safety: ") if finding else ""
+    message = drop_safety_label(format_finding_as_line(finding)) if finding else ""
     return TimelineInvariantMarker(story.end_ns // MICROSECOND, story.incident.witness, message)
 
 

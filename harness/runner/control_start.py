@@ -47,6 +47,7 @@ def judge_failed_first_start(
             "it came up in a second try without that crash",
         ]
         log.recovery.stuck_step = FIRST_START_RULE, "\n".join([*lines, *FIRST_START_FACTS])
+        log.recovery.first_start_crash = str(crash)
 
 
 def _start_without_crash(inputs: SessionInputs, open_session: Callable[[SessionInputs], ClusterSession]) -> None:

@@ -138,7 +138,8 @@ def _make_finding(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) ->
     if node in find_corrupted_nodes(log, judged.at_ns):
         return make_finding_for_corrupted_node(node, lines, judged.at_ns)
     if stayed_down:
-        return sign_exit(log, replace(judged, assertion=None), "\n".join(lines))
+        finding = sign_exit(log, replace(judged, assertion=None), "\n".join(lines))
+        return replace(finding, first_start_crash=_describe_first_start_crash(log, judged))
     if judged.is_violation:
         return sign_exit(log, judged, "\n".join(lines))
     lines += advise_on_unexplained_crash(judged.judgment, _suggest_declaration(judged))
@@ -193,9 +194,14 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
     if stayed_down and node in log.nodes.abandoned:
         seconds = log.nodes.abandoned[node] / SECOND
         lines.append(f"Splitbrain stopped restarting it at {seconds:.1f} s, so liveness was not checked")
-    if stayed_down and fault is not None and is_first_start_crash(fault):
-        lines += [str(describe_crashes(node, fault.parameters)), *FIRST_START_FACTS]
+    if stayed_down and (crash := _describe_first_start_crash(log, judged)):
+        lines += [crash, *FIRST_START_FACTS]
     return lines
+
+
+def _describe_first_start_crash(log: RunLog, judged: JudgedExit) -> str:
+    fault = find_last_crash_fault(log, judged.node, judged.at_ns)
+    return str(describe_crashes(judged.node, fault.parameters)) if fault and is_first_start_crash(fault) else ""
 
 
 def _describe_site(judged: JudgedExit) -> list[str]:

@@ -44,9 +44,10 @@ from splitbrain.harness.campaigns.bisection.search import (
     Probabilities,
     Search,
 )
-from splitbrain.harness.campaigns.bisection.trials import NO_VERDICT, add_trial, explain_unjudged, make_trial
+from splitbrain.harness.campaigns.bisection.trials import add_trial, explain_unjudged, make_trial
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.util.text import format_count
 
 # The probabilities of a suspect at which its confirmation begins and is given up. Clean builds can take long.
@@ -132,6 +133,8 @@ class FailureSearch(Search):
             confirming.add_runs(confirmation, commit.commit, batch, is_cut=step.is_cut)
         tally = self._evidence.get_tallies(name)[index]
         shown = f"fails in {tally.failures} of {tally.judged}" if batch.judged else commit.problem
+        if not batch.judged and not any(classify_run(run.result).has_failure for run in runs):
+            shown = f"not tested: {shown}"
         remarks = self._update()
         remarks += [f"also following {each}" for each in self._evidence.former_signatures if each not in former]
         if (confirmation := self.state.confirmation) and confirmation.runs:
@@ -330,7 +333,7 @@ class FailureSearch(Search):
             commit.passes = sum_tallies(evidence.get_tallies(each.name)[index] for each in proven).passes
             commit.unjudged = total.runs - commit.failures - commit.passes
             if not commit.is_excluded:
-                reason = commit.problem.removeprefix(NO_VERDICT) or "no run has tested the failure"
+                reason = commit.problem or "no run has tested the failure"
                 commit.skip_reason = "" if self._list_usable(index) else reason
         priors = _assign_priors(self.commits, self._spec)
         self._estimate = FailureEstimate(

@@ -12,8 +12,6 @@ from splitbrain.harness.campaigns.bisection.reproducers import ObservedRun
 from splitbrain.harness.runner.classification import classify_run
 from splitbrain.harness.util.text import join_with_and
 
-NO_VERDICT = "not tested: "
-
 
 def make_trial(
     reproducer: str, run: ObservedRun, target: BisectedFailure, failed_ns: int | None, *, is_reused: bool
@@ -36,5 +34,5 @@ def explain_unjudged(runs: Sequence[ObservedRun], missing_faults: Sequence[str])
     if failed := [run.result for run in runs if classify_run(run.result).has_failure]:
         return f"a run had another failure and does not count: {failed[0].headline}"
     if missing_faults:
-        return f"{NO_VERDICT}the run lacked what the failure needs: {join_with_and(missing_faults)}"
-    return NO_VERDICT + runs[0].result.headline
+        return f"the run lacked what the failure needs: {join_with_and(missing_faults)}"
+    return runs[0].result.headline

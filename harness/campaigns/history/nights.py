@@ -40,7 +40,7 @@ from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 
 MAX_EARLIER_NIGHTS = 60
 CACHE_FOLDER = ".history"  # in the results folder; it can be deleted at any time
-CACHE_VERSION = 2  # Increase it whenever you change what is derived from a journal.
+CACHE_VERSION = 3  # Increase it whenever you change what is derived from a journal.
 MAX_REMEMBERED_NIGHTS = 2_000
 
 _FileState = tuple[int, int] | None  # its size and mtime, or None if it is missing

@@ -309,13 +309,11 @@ def _is_clearly_higher(one: Rate, other: Rate) -> bool:
     """Returns whether the first rate is more than twice the other, and higher beyond chance."""
     if one.failed * other.runs <= 2 * other.failed * one.runs:
         return False
-    # The integers of `fisher_exact_p_value` would be too long for the runs of a simulated night.
-    runs, failed = one.runs + other.runs, one.failed + other.failed
-    chances = (
-        _log_binomial(one.runs, count) + _log_binomial(other.runs, failed - count) - _log_binomial(runs, failed)
-        for count in range(one.failed, min(one.runs, failed) + 1)
-    )
-    return sum(map(math.exp, chances)) < MAX_CHANCE_OF_GAP
+    from scipy.stats import hypergeom  # It is slow to import.
+
+    # This is Fisher's exact test. The integers of `fisher_exact_p_value` would be too long for a simulated night.
+    chance = hypergeom.sf(one.failed - 1, one.runs + other.runs, one.failed + other.failed, one.runs)
+    return bool(chance < MAX_CHANCE_OF_GAP)
 
 
 def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> bool:
@@ -326,19 +324,15 @@ def _compute_chance(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> fl
     clean_counts: Counter[str] = Counter()
     for each in clean:
         clean_counts[each.combination] += each.able
-    log_chance = 0.0
-    for name, (failed, runs) in rates.items():
-        total = runs + clean_counts[name]
-        log_chance += _log_falling_factorial(runs, failed) - _log_falling_factorial(total, failed)
-    return math.exp(log_chance)
+    # The chance that no failure is among the clean runs. It is 1 if there are none of either.
+    counts = [(failed, runs, clean_counts[name]) for name, (failed, runs) in rates.items()]
+    counts = [(failed, runs, spared) for failed, runs, spared in counts if failed and spared]
+    if not counts:
+        return 1.0
+    from scipy.special import betaln  # `hypergeom` gives the same, but this runs for each prefix of the nights.
 
-
-def _log_binomial(n: int, k: int) -> float:
-    return _log_falling_factorial(n, k) - math.lgamma(k + 1)
-
-
-def _log_falling_factorial(n: int, k: int) -> float:
-    return math.lgamma(n + 1) - math.lgamma(max(0, n - k) + 1)
+    logs = (betaln(runs + 1, spared) - betaln(max(0, runs - failed) + 1, spared) for failed, runs, spared in counts)
+    return math.exp(sum(logs))
 
 
 def _drop_build(runs: Iterable[NightRuns], build: BuildIdentity) -> list[NightRuns]:

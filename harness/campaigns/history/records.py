@@ -15,7 +15,6 @@ from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.outcome import Outcome
@@ -42,7 +41,7 @@ class CombinationRuns(msgspec.Struct, frozen=True):
     runs: int
     judged: int  # the runs that passed or had a failure
     failures: list[tuple[tuple[str, ...], int]]  # the signatures of a run, with the number of such runs
-    hampered: list[HamperedRuns] | None = None  # Release 1.3 and earlier did not record them.
+    hampered: list[HamperedRuns] = []
     reproduces: str = ""  # the signature that its scenario was kept for
     recurrence: tuple[int, int] = (0, 0)  # how often that scenario had failed by then, and how often it had run
 
@@ -60,8 +59,6 @@ class CombinationRuns(msgspec.Struct, frozen=True):
 
     def count_able(self, signatures: set[str], conditions: frozenset[Condition]) -> int:
         """Returns the number of judged runs that had this failure, or were not kept from it and its conditions."""
-        if self.hampered is None:
-            return 0 if CHAOS in self.combination and " on sim" not in self.combination else self.judged
         without = (each for each in self.hampered if signatures.isdisjoint(each.signatures))
         kept = (each for each in without if each.is_cut_short or not conditions.isdisjoint(each.avoided))
         return self.judged - sum(each.count for each in kept)

@@ -71,6 +71,8 @@ def _sketch_group(results: CampaignResults, group: FailureGroup) -> GroupSummary
         reason=example.reason,
         active_faults=[],
         command=example.command,
+        is_replay=example.is_replay,
+        is_simulated=results.cells[example.cell].plan.cluster == "sim",
         run=_make_path_relative(example.run, results.folder.parent),
         scenario=_make_path_relative(example.scenario, results.folder.parent),
         kept_scenario=next(filter(None, scenarios), ""),

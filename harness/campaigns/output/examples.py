@@ -68,10 +68,10 @@ def suggest_steps(night_folder: Path, failure: FailureState) -> list[Step]:
         steps.append(
             Step("Find the commit", shlex.join([PROGRAM, "bisect", "--good", good, "--bad", bad, "--run", path]))
         )
-    if " replay " in group.command:
+    if group.is_replay:
         steps += [Step(REPLAY, group.command)] if path else []
     else:
-        budget = [] if " --cluster sim" in group.command or group.is_unexplained else ["--budget", REPLAY_BUDGET]
+        budget = [] if group.is_simulated or group.is_unexplained else ["--budget", REPLAY_BUDGET]
         steps += [Step(REPLAY, shlex.join([PROGRAM, "replay", path, *budget]))] if path else []
         steps += [Step(RUN_SEED, group.command)] if group.command else []
     if state.fails_night:

@@ -213,11 +213,9 @@ def _merge_experiments(
     if is_refuted or not (says_more or merged.needs):
         merged = replace(measured, observations=merged.observations, setups=merged.setups)
     elif measured.sufficient_places and not says_more:
-        needs = [clause for clause in merged.sentence.split("; ") if clause.startswith("needs ")]
-        sentence = "; ".join([*needs, measured.sentence])
-        merged = replace(
-            merged, conclusion=measured.conclusion, sentence=sentence, control=measured.control, trials=measured.trials
-        )
+        needs = [clause for clause in merged.list_clauses() if clause.need]
+        merged = replace(merged, conclusion=measured.conclusion, control=measured.control, trials=measured.trials)
+        merged = merged.with_clauses([*needs, *measured.list_clauses()])
     return replace(merged, other_violations=other_violations)
 
 

@@ -14,16 +14,19 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.diagnosis.conditions import KILL, POWER, ConditionKind, ConditionSet
+from splitbrain.harness.diagnosis.conditions import KILL, POWER, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.evidence import Evidence, Support
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.holds.places import Place
+from splitbrain.harness.migrations.decoding import decode_versioned
+from splitbrain.harness.migrations.runs import upgrade_experiment
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
 from splitbrain.harness.util.stats import fisher_exact_p_value
 from splitbrain.harness.util.text import format_count
 
 EXPERIMENT_FILE = "experiment.json"
+EXPERIMENT_VERSION = 2
 # The fewest runs that reach this level are 3 failures in 3 runs, against 0 in 3.
 SIGNIFICANCE_LEVEL = 0.05
 MILDER_FAULTS = {POWER: "a kill", KILL: "a clean restart"}
@@ -74,6 +77,11 @@ class OtherViolation(msgspec.Struct, frozen=True):
     conditions: ConditionSet | None = None  # all that came before it; earlier releases did not record them
 
 
+class Clause(msgspec.Struct, frozen=True, omit_defaults=True):
+    text: str
+    need: Condition | None = None  # that it states
+
+
 class Experiment(msgspec.Struct, frozen=True):
     """The contents of experiment.json. `conclude_experiment` creates it."""
 
@@ -88,6 +96,8 @@ class Experiment(msgspec.Struct, frozen=True):
     needs: ConditionSet = ConditionSet()
     # Runs whose observations are marked as incomplete only because no failed run is comparable with them so far.
     unmatched_runs: tuple[str, ...] = ()
+    clauses: tuple[Clause, ...] = ()  # of `sentence`, if it states a need
+    version: int = EXPERIMENT_VERSION
 
     @property
     def summary(self) -> Experiment:
@@ -107,10 +117,16 @@ class Experiment(msgspec.Struct, frozen=True):
         """Returns all that a page or the terminal should say."""
         return self.list_lines_without(ConditionSet())
 
+    def with_clauses(self, clauses: Sequence[Clause]) -> Experiment:
+        sentence, has_need = "; ".join(each.text for each in clauses), any(each.need for each in clauses)
+        return msgspec.structs.replace(self, sentence=sentence, clauses=tuple(clauses) if has_need else ())
+
+    def list_clauses(self) -> tuple[Clause, ...]:
+        return self.clauses or (Clause(self.sentence),)
+
     def list_lines_without(self, stated: ConditionSet) -> list[str]:
-        """Leaves out the needs that the caller has stated already. Only the whole sentence is stored."""
-        starts = tuple(f"needs {condition.describe()}{mark} " for condition in stated for mark in ":,")
-        sentence = "; ".join(clause for clause in self.sentence.split("; ") if not clause.startswith(starts))
+        """Leaves out the needs that the caller has stated already."""
+        sentence = "; ".join(clause.text for clause in self.list_clauses() if clause.need not in set(stated))
         signatures_by_run: dict[str, list[str]] = {}
         for other in self.other_violations:
             signatures_by_run.setdefault(other.run, []).append(other.signature)
@@ -145,7 +161,7 @@ def conclude_experiment(
         return (len(trial.places), len(trial.fault_ids)) if trial.places and is_enough(trial) else (0, 0)
 
     ranked.sort(key=lambda trial: (not is_enough(trial), measure_holds(trial)))
-    clauses = [describe_need(support) for support in evidence.needed]
+    needs, clauses = [Clause(describe_need(support), support.condition) for support in evidence.needed], []
     if control.failed or has_failed_before_any_fault:
         conclusion = Conclusion.NEEDS_NO_FAULT
         proof = f"{control.counts} without faults" if control.failed else "it came before the run's first fault"
@@ -157,8 +173,10 @@ def conclude_experiment(
         clauses += map(_describe_contrast, best.contrasts)
     else:
         conclusion = Conclusion.UNDECIDED
-    sentence = "; ".join(clauses) or f"the experiment did not decide: {_describe_undecided_counts(control, ranked)}"
-    return Experiment(conclusion, sentence, control, tuple(ranked), tuple(other_violations), needs=evidence.conditions)
+        if not needs:
+            clauses.append(f"the experiment did not decide: {_describe_undecided_counts(control, ranked)}")
+    experiment = Experiment(conclusion, "", control, tuple(ranked), tuple(other_violations), needs=evidence.conditions)
+    return experiment.with_clauses([*needs, *map(Clause, clauses)])
 
 
 def describe_need(support: Support) -> str:
@@ -198,7 +216,8 @@ def _describe_undecided_counts(control: Trial, ranked: Sequence[Trial]) -> str:
 def read_experiment(run_folder: Path) -> Experiment | None:
     """Returns None if the run has no readable experiment."""
     try:
-        return msgspec.json.decode((run_folder / EXPERIMENT_FILE).read_bytes(), type=Experiment)
+        content = (run_folder / EXPERIMENT_FILE).read_bytes()
+        return decode_versioned(content, Experiment, EXPERIMENT_VERSION, upgrade_experiment)
     except JSON_READ_ERRORS:
         return None
 

@@ -36,12 +36,13 @@ UNSYNCED_NAMES_NOTE = (
     f"note: power:{UNSYNCED_NAMES} undid creations, renames or removals of files whose directory was not synced;"
     " POSIX allows that, but ext4 and XFS save them with the next sync of any file"
 )
+SAFETY_LABEL = "safety: "
 REASON_TEMPLATES: dict[str, str] = {
-    Check.INVARIANT: "safety: {rule}: {evidence}",
-    Check.ASSERTION: "safety: {evidence}",
-    Check.LOG: "safety: log: {evidence}",
-    Check.PROPERTY: "safety: {evidence}",
-    Check.REPLICAS: "safety: replicas: {evidence}",
+    Check.INVARIANT: SAFETY_LABEL + "{rule}: {evidence}",
+    Check.ASSERTION: SAFETY_LABEL + "{evidence}",
+    Check.LOG: SAFETY_LABEL + "log: {evidence}",
+    Check.PROPERTY: SAFETY_LABEL + "{evidence}",
+    Check.REPLICAS: SAFETY_LABEL + "replicas: {evidence}",
     Check.UNDECIDED: "the checker could not decide {subject}: {evidence}",
     Check.EVENTS: "events of {node} may be missing, since they were not read in time: {evidence}",
     Check.HEAL: "{subject} could not be ended: {evidence}",
@@ -122,6 +123,11 @@ def format_finding_for_terminal(finding: Finding) -> list[str]:
     return split_outside_quotes_and_brackets(first_line, SENTENCE_GAP)
 
 
+def drop_safety_label(line: str) -> str:
+    """Returns a line of this module without its label, for a place that has a heading of its own."""
+    return line.removeprefix(SAFETY_LABEL)
+
+
 def name_violation(finding: Finding) -> str:
     if finding.check == Check.LOG:
         return ": ".join(format_finding_for_terminal(finding)[:2])  # The second line has the error.
@@ -148,12 +154,12 @@ def _summarize_invalid_history(finding: Finding) -> str:
     if finding.promise in {WATCH_GUARANTEES, TIMELY_EXPIRY}:
         # A watch (a stream of changes, as in etcd) has several guarantees, and one run often breaks more than one. Name
         # the one that this finding is about, so that the reader can look it up in the manual.
-        return f"safety: {finding.subject} is not as promised ({finding.rule})"
+        return f"{SAFETY_LABEL}{finding.subject} is not as promised ({finding.rule})"
     if finding.promise not in {LINEARIZABLE, EVENTUAL}:
-        return f"safety: {finding.subject} is not as promised ({finding.promise})"
+        return f"{SAFETY_LABEL}{finding.subject} is not as promised ({finding.promise})"
     if not _is_order_checked(finding.subject):
-        return f"safety: {finding.subject} gave wrong answers"
-    return f"safety: {finding.subject} is not {finding.promise}"
+        return f"{SAFETY_LABEL}{finding.subject} gave wrong answers"
+    return f"{SAFETY_LABEL}{finding.subject} is not {finding.promise}"
 
 
 def _prefix_with_check(finding: Finding, evidence: str) -> str:
@@ -163,7 +169,7 @@ def _prefix_with_check(finding: Finding, evidence: str) -> str:
         return f"unexplained: {evidence}" if finding.outcome == Outcome.INCONCLUSIVE else evidence
     match finding.check:
         case Check.HISTORY if finding.is_broken_user_invariant:
-            return f"safety: {finding.subject}: {evidence}"
+            return f"{SAFETY_LABEL}{finding.subject}: {evidence}"
         case Check.HISTORY:
             return f"{_summarize_invalid_history(finding)}: {evidence}"
         case Check.GUARANTEE_HELD if not _is_order_checked(finding.subject) and finding.promise == LINEARIZABLE:
@@ -179,5 +185,5 @@ def _prefix_with_check(finding: Finding, evidence: str) -> str:
         case Check.REPLICAS if finding.part == LAG:
             return f"liveness: replicas: {evidence}"
         case Check.EXIT if finding.outcome == Outcome.VIOLATION:
-            return f"safety: exit: {evidence}"
+            return f"{SAFETY_LABEL}exit: {evidence}"
     return REASON_TEMPLATES.get(finding.check, "{evidence}").format(**fields)

@@ -19,6 +19,7 @@ from splitbrain.harness.campaigns.known_failures import write_known_failures
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.tallies import FailureExample, group_failures_by_similar_symptoms
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.evidence import Evidence
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
@@ -150,7 +151,7 @@ def test_active_faults_of_a_store_without_leaders_do_not_mention_leaders(monkeyp
 
 def test_group_without_an_experiment_names_the_suspect_step_but_no_cause() -> None:
     example = FailureExample(0, 1, "current", "", 0, "", run=str(Path(__file__).parents[3] / "results/sample"))
-    verdict, step = report_module._describe_cause(example).splitlines()
+    verdict, step = report_module._describe_cause(example, Evidence()).text.splitlines()
     assert verdict == "not known"
     assert step.startswith("before it: ")
     assert "cut off" in step

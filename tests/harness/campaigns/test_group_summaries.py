@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.campaign_outcome import _describe_cause, summarize_failure_groups
 from splitbrain.harness.campaigns.tallies import FailureExample
+from splitbrain.harness.diagnosis.evidence import Evidence
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.black_box_run import write_black_box_run
 from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, run_campaign_with_findings
@@ -21,5 +22,5 @@ def test_cause_names_the_step_that_follows_an_earlier_wrong_response(tmp_path):
     folder = write_black_box_run(tmp_path, operations, faults=[("kill", "kill", {"nodes": ["n2"]}, 5, 6)])
     earlier = {"outcome": "violation", "check": "history", "subject": "append", "at_ns": 2 * SECOND}
     update_json_file(folder / "run.json", symptoms=[earlier])
-    cause = _describe_cause(FailureExample(0, 1, "", "", 3, "", run=str(folder)))
+    cause = _describe_cause(FailureExample(0, 1, "", "", 3, "", run=str(folder)), Evidence()).text
     assert "n2 was killed" in cause.partition("the following step")[2]

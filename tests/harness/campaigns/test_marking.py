@@ -18,6 +18,8 @@ from splitbrain.harness.campaigns.failure_groups import GroupSummary, judge_grou
 from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.campaigns.observations import TargetObservations
+from splitbrain.harness.campaigns.rates import split_setup
+from splitbrain.harness.campaigns.samples import _name_setup
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
@@ -362,3 +364,10 @@ def test_cause_is_not_called_unknown_beside_what_the_failure_needs(tmp_path, mon
     (group,) = summarize_failure_groups(run_night(tmp_path, *DECISIVE_RUNS))
     assert group.cause.splitlines() == [*group.evidence, "before it: n1 lost power"]
     assert not group.remarks
+
+
+def test_name_of_a_setup_keeps_the_form_that_marks_store():
+    plan = Plan(system="etcd", workloads=("register",), faults=("kill",), options=("sync=no",))
+    name = _name_setup(plan, [plan, replace(plan, options=())])
+    assert name.startswith("etcd sync=no on local, register, kill, load ")
+    assert split_setup(name)[0] == {"etcd", "sync=no"}

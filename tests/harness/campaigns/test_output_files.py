@@ -9,16 +9,18 @@ import pandas as pd
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns import campaign_folder
+from splitbrain.harness.campaigns import campaign_folder, campaign_outcome
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.markdown import describe_pauses, format_github_annotations
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind
+from splitbrain.harness.diagnosis.evidence import Evidence, Support
 from splitbrain.harness.diagnosis.findings import Finding
-from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
 from splitbrain.harness.reports.text.findings import format_finding_as_line
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.program_name import VERSION
@@ -168,8 +170,8 @@ def test_long_title_is_cut_between_words(tmp_path: Path) -> None:
 
 
 def test_summary_names_a_crash_in_a_first_start(tmp_path: Path) -> None:
-    evidence = "\n".join(["n1 could not start again", "n1 was killed early", *FIRST_START_FACTS])
-    report = run_campaign_with_findings(tmp_path, [make_exit("bad magic", evidence)])
+    crash = replace(make_exit("bad magic", "n1 could not start again"), first_start_crash="n1 was killed early")
+    report = run_campaign_with_findings(tmp_path, [crash])
     assert "before it: n1 was killed early; no data was at stake" in (report.folder / "summary.md").read_text()
 
 
@@ -199,14 +201,15 @@ def test_resuming_removes_half_written_files(tmp_path: Path) -> None:
     assert not list(report.folder.glob("*.new"))
 
 
-@pytest.mark.parametrize(
-    "evidence, is_remark",
-    [
-        ("needs a kill: 9 of 30 runs with, 0 of 8 without", False),
-        ("needs a kill -9: 9 of 30 runs with, 0 of 8 without", True),
-    ],
-)
-def test_cause_is_not_repeated_with_other_counts(tmp_path: Path, evidence: str, *, is_remark: bool) -> None:
-    (group,) = summarize_failure_groups(run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]))
-    group = replace(group, cause="needs a kill: 4 of 4 runs with, 0 of 3 without", evidence=[evidence])
-    assert group.remarks == [evidence] * is_remark
+@pytest.mark.parametrize("fault, is_remark", [("kill", False), ("pause", True)])
+def test_cause_is_not_repeated_with_other_counts(tmp_path: Path, monkeypatch, fault: str, *, is_remark: bool) -> None:
+    def make_evidence(name: str, runs: int) -> Evidence:
+        return Evidence((Support(Condition(ConditionKind.FAULT, name), runs, runs, 8, runs, 0.001, 1),))
+
+    report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
+    experiment = conclude_experiment(Trial(runs=3), [Trial("a kill", failed=4, runs=4)], (), make_evidence("kill", 4))
+    write_experiment(Path(report.groups[0].best_bucket.example.run), experiment)
+    monkeypatch.setattr(campaign_outcome, "learn_from_nights", lambda *_: make_evidence(fault, 9))
+    (group,) = summarize_failure_groups(report)
+    assert "4 of 4 runs with" in group.cause
+    assert group.remarks == group.evidence * is_remark

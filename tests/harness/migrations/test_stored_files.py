@@ -16,6 +16,7 @@ from splitbrain.harness.campaigns.failure_groups import read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
@@ -23,6 +24,7 @@ from splitbrain.harness.failures.same_failure import find_expected_failure, has_
 from splitbrain.harness.failures.scenario_file import decode_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.run_log import create_empty_run_log
+from splitbrain.harness.reports.causes.experiment import Conclusion, Experiment, Trial, read_experiment
 from splitbrain.harness.reports.stored_run import convert_run_json
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log, write_run_log
 from splitbrain.harness.util.stats import Estimate
@@ -157,3 +159,32 @@ def test_load_in_a_run_log_of_1_3_counts_as_a_wait(tmp_path):
     assert [msgspec.structs.astuple(wait)[:3] for wait in read_run_log(tmp_path).machine.cpu_waits] == [
         (1, 9, {"": 0.75})
     ]
+
+
+def test_sentence_of_an_experiment_is_split_into_its_needs(tmp_path):
+    needs = ConditionSet(faults=("power",))
+    sentence = f"needs {needs.describe()}: 3 of 3 runs with; a power cut is enough"
+    content = msgspec.to_builtins(Experiment(Conclusion.FAULTS_ARE_ENOUGH, sentence, Trial(), (), needs=needs))
+    del content["version"]
+    (tmp_path / "experiment.json").write_text(json.dumps(content))
+    experiment = read_experiment(tmp_path)
+    assert (experiment.lines, experiment.list_lines_without(needs)) == ([sentence], ["a power cut is enough"])
+
+
+def test_facts_of_a_night_that_only_its_texts_had_get_their_fields(tmp_path):
+    folder = run_campaign_with_findings(tmp_path, [Finding(Outcome.VIOLATION, Check.EXIT, evidence="n1 exited")]).folder
+    content = json.loads((folder / "findings.json").read_text())
+    del content["version"]
+    evidence = ["needs a kill: 3 of 3", "needs sync=no: 3 of 3"]
+    content["groups"][0] |= {"command": "splitbrain replay a", "evidence": evidence, "cause": "needs a kill: 5 of 5"}
+    runs = {key: value for key, value in content["combinations"][0].items() if key != "hampered"}
+    content["combinations"] = [runs | {"combination": f"current on {each}, chaos"} for each in ("local", "sim")]
+    (folder / "findings.json").write_text(json.dumps(content))
+    night = read_campaign_summary(folder)
+    assert (night.groups[0].is_replay, night.groups[0].stated_evidence) == (True, evidence[:1])
+    assert [each.count_able({"stale-read"}, frozenset()) for each in night.combinations] == [0, 1]
+
+
+def test_caveat_about_the_search_is_told_from_the_others():
+    caveats = ["kinds of request not tested (left out by the search in this run): cas", "not tested: holds"]
+    assert convert_run_json({"caveats": caveats}).search_caveats == caveats[:1]

@@ -29,4 +29,5 @@ def list_aliases(named: Finding | Failure, release: str) -> list[str]:
 
 def make_old_mark(signature: str, *values: Any, **fields: Any) -> KnownFailure:
     """Returns an entry as it is loaded if it has no `format`, or an earlier one."""
-    return upgrade_mark(KnownFailure(signature, *values, **{"format": None, **fields}))
+    fields.setdefault("format", None)
+    return upgrade_mark(KnownFailure(signature, *values, **fields))

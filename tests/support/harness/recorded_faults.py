@@ -5,6 +5,7 @@ from pathlib import Path
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.recording.recorded_fault import FaultPhaseRecord, RecordedFault
+from splitbrain.harness.migrations.fault_steps import restore_steps
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.util.units import SECOND
@@ -12,6 +13,7 @@ from tests.support.harness.black_box_run import isolation_of
 
 
 def make_run(*faults):
+    restore_steps(faults, ["n1", "n2", "n3"])
     return RunFiles(Path("no-folder"), StoredRun(plan=Plan(nodes=3)), [], [], list(faults), [], [], [])
 
 

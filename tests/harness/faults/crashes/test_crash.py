@@ -146,6 +146,7 @@ def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_
     assert "fatal: the file id is empty" in result.reasons[0]
     assert "start the node through `sh -c`" in result.reasons[0]
     assert "no data was at stake" in result.reasons[0]
+    assert result.findings[0].first_start_crash in result.findings[0].lines
 
 
 @pytest.mark.slow

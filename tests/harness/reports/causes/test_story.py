@@ -7,6 +7,7 @@ from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.faults.custom_fault import CUSTOM_FAULT_MECHANISM
 from splitbrain.harness.faults.step import FINAL_RESTART_ID, FOLLOW_UP_SUFFIX, Effect
+from splitbrain.harness.migrations.fault_steps import restore_steps
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
 from splitbrain.harness.reports.causes.story import tell_story
@@ -37,6 +38,7 @@ def load(tmp_path):
     def load_run(operations, *faults, **options):
         run = read_run(write_black_box_run(tmp_path, operations, **options))
         run.faults = list(faults)
+        restore_steps(run.faults, run.nodes)
         return run
 
     return load_run
