@@ -171,6 +171,7 @@ LOADERS = {
     "campaigns.known_failures",  # known.toml
     "campaigns.matrix",  # regressions.toml
     "campaigns.progress_journal",  # campaign.json and runs.jsonl
+    "commands.saved_run",  # the little of run.json that `check` needs
     "failures.scenario_file",  # scenario.json
     "reports.causes.experiment",  # experiment.json
     "reports.run_loader",  # cluster.jsonl and faults.jsonl

@@ -122,8 +122,8 @@ def _find_keys_with_new_final_result(events: list[Event]) -> set[Any]:
     first_unknown_update_ns: dict[Any, int] = {}
     for invocation, completion in operations:
         if not _is_read(invocation) and completion["type"] == "info":
-            key, at_ns = invocation["key"], int(invocation["t"])
-            first_unknown_update_ns[key] = min(at_ns, first_unknown_update_ns.get(key, at_ns))
+            key = invocation["key"]
+            first_unknown_update_ns[key] = min(invocation["t"], first_unknown_update_ns.get(key, invocation["t"]))
 
     keys_with_new_result = set()
     earlier_results = set()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -23,12 +23,10 @@ from splitbrain.checker.untested_history import downgrade_if_untested
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
 from splitbrain.harness.commands.history_checker_options import CheckSettings
 from splitbrain.harness.commands.terminal_output import print_notice
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import JSON_READ_ERRORS
-
-if TYPE_CHECKING:
-    from splitbrain.harness.reports.stored_run import StoredRun
 
 HISTORY_FILE = "history.jsonl"
 CORE_FILE = "counterexample/core.jsonl"
@@ -51,16 +49,37 @@ class _EventWorkload(msgspec.Struct):
     workload: str = ""
 
 
-def _read_run_of_history(history: Path) -> StoredRun | None:
-    """Reads the run.json next to a history, or returns None if the history does not belong to a run."""
-    if history.name != HISTORY_FILE or not history.with_name("run.json").is_file():
-        return None
-    from splitbrain.harness.reports.stored_run import read_stored_run
+class _StoredPlanFields(msgspec.Struct, frozen=True):
+    consistency_model: str = msgspec.field(default="linearizable", name="promises")
+    workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
 
-    try:
-        return read_stored_run(history.parent, skips_damage=True)
-    except JSON_READ_ERRORS:
+
+class _StoredRunFields(msgspec.Struct):
+    """The part of `StoredRun` that `check` needs. The types of its other fields would double the imports."""
+
+    version: int = 1
+    plan: _StoredPlanFields = _StoredPlanFields()
+    # If this folder was created by `check --report` from an external history, such as one from Jepsen, this is the path
+    # of the original file.
+    imported_from: str = msgspec.field(default="", name="history_of")
+    outcome: str = ""
+    reasons: list[str] = []
+    findings: list[Finding] = []
+
+
+def _read_run_of_history(history: Path) -> _StoredRunFields | None:
+    """Reads the run.json next to a history, or returns None if the history does not belong to a run."""
+    if history.name != HISTORY_FILE:
         return None
+    try:
+        run = msgspec.json.decode((history.parent / "run.json").read_bytes(), type=_StoredRunFields)
+    except (OSError, msgspec.DecodeError):
+        return None
+    if run.version == 1:
+        from splitbrain.harness.migrations.findings import upgrade_findings
+
+        run.findings = upgrade_findings(msgspec.to_builtins(run))
+    return run
 
 
 def list_histories_to_check(path: Path, settings: CheckSettings) -> list[HistoryToCheck]:
@@ -74,11 +93,11 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     history = path / HISTORY_FILE
     if not history.is_file():
         return [HistoryToCheck(path, settings.workload)]
-    run = _read_run_of_history(history)
+    run = _read_run_of_history(history) or _StoredRunFields()
     # An imported Jepsen history can contain EDN values that JSON cannot represent exactly. The import then also saves
     # the history as EDN (see `runner/external_history.py`), and that exact copy is checked.
     exact_copy = history.with_suffix(".edn")
-    if run and run.imported_from and exact_copy.is_file():
+    if run.imported_from and exact_copy.is_file():
         return [HistoryToCheck(exact_copy, settings.workload)]
     if settings.workload is not None or not (path / "run.json").is_file():
         return [HistoryToCheck(history, settings.workload)]
@@ -158,9 +177,9 @@ def load_user_workloads_of_saved_run(path: Path) -> Exception | None:
     """
     from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
 
-    run = _read_run_of_history(path / HISTORY_FILE if path.is_dir() else path)
+    run = _read_run_of_history(path / HISTORY_FILE if path.is_dir() else path) or _StoredRunFields()
     load_error = None
-    for workload_file in run.plan.workload_files if run else ():
+    for workload_file in run.plan.workload_files:
         try:
             register_workload_file(workload_file)
         except UserWorkloadError as error:
@@ -208,7 +227,7 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
     if run is None or run.imported_from or settings.known_workload is None or settings.overrides_check_of_run:
         return None
     if settings.store_consistency is None:
-        return run.plan.promises
+        return run.plan.consistency_model
     from splitbrain.harness.adapters.declarations.consistency_levels import (
         explain_why_workload_is_unsupported,
         parse_consistency_model,
@@ -229,8 +248,7 @@ def _list_missing_allowances(history: Path, workload: str, level: str) -> list[s
     )
     from splitbrain.harness.analysis.consistency import LEVELS_WITH_FRESH_READS
 
-    run = _read_run_of_history(history)
-    run_level = run.plan.promises if run else LINEARIZABLE
+    run_level = (_read_run_of_history(history) or _StoredRunFields()).plan.consistency_model
     recorded, checked = (get_required_consistency_model(workload, each) for each in (run_level, level))
     omissions = []
     if level in SESSION_CONSISTENCY_LEVELS and run_level not in SESSION_CONSISTENCY_LEVELS:

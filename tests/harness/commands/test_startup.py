@@ -15,6 +15,7 @@ from typer.main import get_command
 
 from splitbrain.harness.__main__ import COMMANDS, build_app
 from splitbrain.harness.commands.terminal_output import print_verdict
+from tests.support.harness.sample_run_folder import write_run_folder
 
 LIST_MODULES = """
 import atexit, sys
@@ -50,6 +51,11 @@ def test_check_of_a_file_imports_nothing_of_runs(result: str, status: int, unnee
     path.write_text(f'{{"process":0,"type":"invoke","f":"read"}}\n{{"process":0,"type":"ok","value":{result}}}\n')
     modules = list_imported_modules("check", str(path), "--budget", "600", "--model", "register", status=status)
     assert not modules & (NEVER_NEEDED | unneeded)
+
+
+def test_check_of_a_run_imports_neither_its_record_nor_what_runs_need(tmp_path: Path) -> None:
+    modules = list_imported_modules("check", str(write_run_folder(tmp_path / "run")))
+    assert not modules & {"docker", "harness.reports.stored_run", "harness.analysis.analyze"}
 
 
 def test_checker_offers_the_function_check_even_if_its_module_is_imported_first() -> None:

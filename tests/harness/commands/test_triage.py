@@ -19,7 +19,7 @@ from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError
-from tests.support.harness.aliases import make_aliases
+from tests.support.harness.aliases import make_aliases, make_old_mark
 from tests.support.harness.fake_campaign import (
     STALE_FOLLOWER_READ,
     run_campaign_with_findings,
@@ -52,7 +52,7 @@ def test_contradictory_or_incomplete_options_are_usage_errors(tmp_path: Path) ->
 def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    entries = [KnownFailure("stale-read", note="[b]issue <12>"), KnownFailure("x", note="y")]
+    entries = [make_old_mark("stale-read", note="[b]issue <12>"), KnownFailure("x", note="y")]
     write_known_failures(tmp_path / "known.toml", entries)
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
     triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"))
@@ -102,7 +102,7 @@ def test_marks_go_to_the_working_directory_if_the_folder_of_the_campaign_file_is
 def test_known_stale_read_is_named_but_covers_nothing_worse(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], rule: str
 ) -> None:
-    write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read"), KnownFailure("other: stale-read")])
+    write_known_failures(tmp_path / "known.toml", [make_old_mark("stale-read"), KnownFailure("other: stale-read")])
     report = run_campaign_with_findings(
         tmp_path, [STALE_FOLLOWER_READ, replace(STALE_FOLLOWER_READ, rule=rule, part="")]
     )
@@ -113,9 +113,9 @@ def test_known_stale_read_is_named_but_covers_nothing_worse(
 
 @pytest.mark.parametrize("rule", ["lost", "lost-write"])
 def test_earlier_signatures_of_a_loss_still_match(tmp_path: Path, rule: str) -> None:
-    write_known_failures(tmp_path / "known.toml", [KnownFailure(rule)])
+    write_known_failures(tmp_path / "known.toml", [make_old_mark(rule)])
     assert run_campaign_with_findings(tmp_path, [replace(STALE_FOLLOWER_READ, rule=rule, part="")]).outcome == "pass"
-    assert KnownFailure(f"etcd: {rule}", also=(f"log/lease: {rule}",)).signatures == {
+    assert make_old_mark(f"etcd: {rule}", also=(f"log/lease: {rule}",)).signatures == {
         "etcd: lost-update",
         f"log/lease: {rule}",
     }
@@ -124,7 +124,7 @@ def test_earlier_signatures_of_a_loss_still_match(tmp_path: Path, rule: str) -> 
 def test_error_that_an_earlier_release_cut_short_stays_known_but_covers_no_other(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    write_known_failures(tmp_path / "known.toml", [KnownFailure("exit/no start")])
+    write_known_failures(tmp_path / "known.toml", [make_old_mark("exit/no start")])
     other = Finding(Outcome.VIOLATION, Check.EXIT, part="no start disk is damaged", evidence="n1 exited")
     cut = replace(other, part="no start # is empty", aliases=make_aliases("1.0", "exit/no start"))
     report = run_campaign_with_findings(tmp_path, [cut], [other])
@@ -135,7 +135,7 @@ def test_error_that_an_earlier_release_cut_short_stays_known_but_covers_no_other
 
 
 @pytest.mark.parametrize(
-    "entries", [pytest.param([], marks=pytest.mark.thorough), [KnownFailure("lost-update", status=TriageStatus.FIXED)]]
+    "entries", [pytest.param([], marks=pytest.mark.thorough), [make_old_mark("lost-update", status=TriageStatus.FIXED)]]
 )
 def test_known_loss_after_a_crash_covers_no_loss_without_one(tmp_path: Path, entries: list[KnownFailure]) -> None:
     write_known_failures(tmp_path / "known.toml", entries)
