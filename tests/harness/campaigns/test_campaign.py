@@ -237,7 +237,7 @@ class TestComparisonWithAnotherBuild:
         assert "x: violation" in (report.folder / "summary.md").read_text()
         assert "not marked as known: stale-read" in report.compared[0].message
 
-        write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read")])
+        write_known_failures(tmp_path / "known.toml", [KnownFailure("stale-read/follower")])
         only_current_fails = FakeRunner(lambda plan: STALE_FOLLOWER_READ if plan.build == "current" else None)
         assert run_campaign_with_comparison(tmp_path, monkeypatch, 1.0, only_current_fails).outcome == Outcome.PASS
 
