@@ -179,7 +179,7 @@ def encode_scenario(scenario: Scenario) -> bytes:
     Fields at their defaults are omitted, so that the file shows only what is unusual about the scenario.
     """
     entries = []
-    for name, value in ({"version": scenario.version} | _to_builtins_without_defaults(scenario)).items():
+    for name, value in (_to_builtins_without_defaults(scenario) | {"version": scenario.version}).items():
         if isinstance(value, list) and value:
             items = ",\n  ".join(_compact_json(item) for item in value)
             entries.append(f" {_compact_json(name)}: [\n  {items}\n ]")

@@ -37,7 +37,7 @@ from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.overwrites import FIRST_SPARE_NUMBER
-from tests.support.harness.aliases import make_old_mark
+from tests.support.harness.aliases import ALL_NAMINGS, make_old_mark
 from tests.support.harness.fake_cluster import LATENCY_NS, FakeCluster, correct_response
 
 NODES = ("n1", "n2", "n3")
@@ -795,7 +795,9 @@ def test_run_that_ends_early_says_what_it_has_not_checked_and_keeps_a_proved_del
 
 
 def find_unread_failure(misbehave):
-    (finding,) = (each for each in analyze_run(record(Store(misbehave))).findings if each.is_failure)
+    log = record(Store(misbehave))
+    log.plan = replace(log.plan, alias_namings=ALL_NAMINGS)
+    (finding,) = (each for each in analyze_run(log).findings if each.is_failure)
     return identify(finding)
 
 

@@ -72,7 +72,7 @@ def test_simulated_rolling_fault_has_a_kill_for_each_node(fault_type, kind):
 
 def test_unconfirmed_change_of_members_is_a_step_from_its_request():
     records = (FaultPhase.REQUESTED, 1, {}), (FaultPhase.INSTALLED, 2, {"mechanism": ""}), (FaultPhase.NO_EFFECT, 9, {})
-    (step,) = decode_steps([make_fault("members", {"nodes": ["n1"]}, *records)], NODES)
+    (step,) = decode_steps([make_fault("members", {"nodes": ["n1"]}, *records)])
     assert (step.effect, step.start_ns) == (Effect.ADMIN, SECOND)
 
 

@@ -208,7 +208,7 @@ class FaultFixture:
 
     @property
     def steps(self) -> list[FaultStep]:
-        return decode_steps([self.recorded], NODES)
+        return decode_steps([self.recorded])
 
     def make_lifecycle(self, fault: Fault) -> FaultLifecycle:
         self.recorded = RecordedFault(fault.id, fault.family, fault.kind, fault.kind)
