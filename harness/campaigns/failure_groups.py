@@ -5,11 +5,11 @@ Later campaigns, `splitbrain triage` and the web pages read this summary.
 
 from __future__ import annotations
 
-import itertools
 import re
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -17,37 +17,29 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.excused_groups import ExcusedGroup
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.history.records import BrokenBuild, CombinationRuns, ComparedBuilds
-from splitbrain.harness.campaigns.known_failures import KnownFailure
 from splitbrain.harness.campaigns.rates import Sample, find_rises, list_setups_without_rate
-from splitbrain.harness.campaigns.sightings import (
-    GroupStatus,
-    Target,
-    TargetSighting,
-    are_unexplained,
-    judge_sightings,
-    omit_secret_settings,
-)
+from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
-from splitbrain.harness.diagnosis.earlier_formats import (
-    migrate_legacy_failure_signature,
-    migrate_legacy_failure_signatures,
-)
 from splitbrain.harness.diagnosis.failure import name_failure
-from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.migrations.decoding import decode_versioned
+from splitbrain.harness.migrations.nights import upgrade_summary
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.text.findings import describe_failure_signature
 from splitbrain.harness.run_dir import CAMPAIGN_SUMMARY_FILE
-from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count, join_with_and
 
 METADATA_FILE = "campaign.json"
 JOURNAL_FILE = "runs.jsonl"
 SUMMARY_FILE = CAMPAIGN_SUMMARY_FILE
+SUMMARY_VERSION = 2
 COMPARISONS_FOLDER = "compared"
 NIGHT_FOLDER = re.compile(r"(.+)-\d{8}T\d{6}Z(?:-\d+)*")  # with the name of its campaign
 MAX_TITLE_LENGTH = 200
 MAX_LAST_WORDS = 8
+
+Part = TypeVar("Part")
 
 
 class CampaignOutline(msgspec.Struct, frozen=True):
@@ -108,10 +100,14 @@ class GroupSummary(msgspec.Struct, frozen=True):
     kept_scenario: str = ""  # the file of a scenario of the campaign that has shown it
     needs: ConditionSet = ConditionSet()
     evidence: list[str] = []  # for `needs`
+    stated_evidence: list[str] = []  # those lines whose need `cause` states too, perhaps with other counts
     differences: list[str] = []  # from the marks that have its anomaly, but do not cover it or its rate
     warnings: list[str] = []  # about the marks that cover it
     last_words: list[str] = []  # the distinct ones of a crash that is not identified, and of all that its mark covers
     kept_cause: str = ""  # what the latest experiment that decided has shown, in this night or an earlier one
+    kept_needs: ConditionSet = ConditionSet()  # that it states
+    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
+    is_simulated: bool = False  # whether that run is
     is_primary: bool = True  # whether the report of `run` is about this failure
     is_unexplained: bool = False  # whether the runs that give it its status prove no violation
     combinations: list[str] = []  # in which it occurred, as the history names them
@@ -120,7 +116,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
 
     @property
     def remarks(self) -> list[str]:
-        evidence = [line for line in self.evidence if not self._is_stated_by_cause(line)]
+        evidence = [line for line in self.evidence if line not in self.stated_evidence]
         distinct = _drop_near_repeats(self.last_words)[:MAX_LAST_WORDS]
         words = [f"last words: {each}" for each in distinct]
         if len(self.last_words) > len(distinct):
@@ -130,11 +126,6 @@ class GroupSummary(msgspec.Struct, frozen=True):
         is_open = self.is_unexplained and self.status in {GroupStatus.NEW, GroupStatus.BACK}
         advice = [advise_on_unexplained(self.id)] if is_open else []
         return [*advice, *self.differences, *evidence, *words, *(f"warning: {warning}" for warning in self.warnings)]
-
-    def _is_stated_by_cause(self, evidence: str) -> bool:
-        """The counts after the colon may differ, since an experiment and the nights do not weigh the same runs."""
-        need, colon, _ = evidence.rpartition(": ")
-        return (need + colon or evidence) in self.cause
 
     @property
     def title(self) -> str:
@@ -199,29 +190,17 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     commit_ranges: list[CommitRange] = []  # from the builds of the night before
     broken_builds: list[BrokenBuild] = []
     ended: bool = True  # If not, this was derived from the night's journal, and has no groups.
+    version: int = SUMMARY_VERSION
 
 
 def read_campaign_summary(folder: Path) -> CampaignSummary:
-    """Reads a campaign's summary, and converts failure labels from earlier releases to the current format.
-
-    Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed.
-    """
-    summary = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
-    groups = []
-    for group in summary.groups:
-        signature, *others = migrate_legacy_failure_signatures(group.all_signatures)
-        build_signatures = [(build, migrate_legacy_failure_signature(name)) for build, name in group.build_signatures]
-        current = replace(group, signature=signature, other_signatures=others, build_signatures=build_signatures)
-        groups.append(replace(current, sightings=group.sightings or list(_infer_sightings(current))))
-    return replace(summary, groups=groups, folder=folder.name)
+    """Raises `OSError` if the file cannot be read, and `msgspec.DecodeError` if it is malformed."""
+    return replace(read_summary_file(folder, CampaignSummary), folder=folder.name)
 
 
-def _infer_sightings(group: GroupSummary) -> Iterator[TargetSighting]:
-    """Earlier releases stored the fixed settings only in the build's name, and at first not which build had what."""
-    for build, signature in group.build_signatures or itertools.product(group.builds, group.all_signatures):
-        prefix, name = parse_signature(signature)
-        settings = hide_secrets_in_options(re.split(r" (?=[^\s=]+=)", build)[1:])
-        yield Target(build, prefix, omit_secret_settings(settings)).make_sighting(name, None)
+def read_summary_file(folder: Path, part: type[Part]) -> Part:
+    """Reads a part of the findings.json of any release. Raises the same errors."""
+    return decode_versioned((folder / SUMMARY_FILE).read_bytes(), part, SUMMARY_VERSION, upgrade_summary)
 
 
 def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Sequence[Sample] = ()) -> GroupSummary:

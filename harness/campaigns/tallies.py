@@ -21,16 +21,16 @@ from scipy.spatial.distance import pdist
 from splitbrain.checker import rules
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
-from splitbrain.harness.campaigns.known_failures import KnownFailure, compute_failure_group_id
+from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.rates import JudgedRun
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
-from splitbrain.harness.diagnosis.failure import find_group_signature
+from splitbrain.harness.diagnosis.failure import find_group_signature, identify
+from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation
-from splitbrain.harness.diagnosis.signatures import compute_finding_signature
+from splitbrain.harness.diagnosis.signatures import compute_finding_signature, select_failures
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
@@ -39,6 +39,7 @@ from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.errors import CANNOT_BE_BUILT, blames_build
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
@@ -72,6 +73,8 @@ class FailureExample(msgspec.Struct, frozen=True):
     is_primary: bool = True  # whether the run's report and its experiment are about this failure
     is_from_experiment: bool = False
     is_unexplained: bool = False
+    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
+    first_start_crash: str = ""  # see `Finding`
 
     @property
     def rank(self) -> tuple[bool, bool, bool, bool, int]:
@@ -94,6 +97,8 @@ class FailureBucket(msgspec.Struct):
     examples: dict[TargetSighting, FailureExample] = {}
     status: GroupStatus = GroupStatus.NEW
     is_unexplained: bool = False
+    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
+    first_start_crash: str = ""  # see `Finding`
 
     @property
     def runs(self) -> int:
@@ -270,9 +275,9 @@ class CampaignResults:
         self.records_by_cell[result.cell].append(result.record)
         self.probe_counts.update(result.probe_counts)
         for finding in (*result.record.findings, *result.record.symptoms):
-            if earlier := compute_earlier_finding_signature(finding):
+            if finding.aliases and (alias := identify(finding).varying_alias):
                 prefix = self.targets[result.cell].prefix
-                self.renamed_signatures.add((prefix + earlier, prefix + compute_finding_signature(finding)))
+                self.renamed_signatures.add((prefix + alias, prefix + compute_finding_signature(finding)))
         tally = self.tallies[result.cell]
         tally.retries += result.tries - 1
         tally.wall_seconds += result.record.wall_seconds
@@ -384,6 +389,7 @@ class CampaignResults:
             command = format_command_to_repeat_run(cell.plan, Path(run_folder), result.record.command, row.outcome)
         else:
             run_folder, command = "", format_rerun_command_outside_campaign(cell.make_plan_for_seed(row.seed))
+        finding = select_failures(result.record.findings).get(plain_signature)
         return FailureExample(
             result.cell,
             row.seed,
@@ -394,6 +400,8 @@ class CampaignResults:
             run_folder,
             is_primary=plain_signature in row.signatures[:1],
             is_unexplained=plain_signature in row.unexplained,
+            is_replay=bool(row.run) and (bool(cell.scenario) or should_track_faults_across_runs(cell.plan)),
+            first_start_crash=finding.first_start_crash if finding else "",
         )
 
     def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
@@ -424,6 +432,8 @@ class CampaignResults:
             scenario="",
             story=(),
             is_primary=other.is_primary,
+            is_replay=True,
+            first_start_crash=other.finding.first_start_crash,
             is_from_experiment=True,
         )
         sighting = self.targets[subject.cell].make_sighting(other.signature, other.conditions, [other.finding])

@@ -55,8 +55,9 @@ class _StoredPlanFields(msgspec.Struct, frozen=True):
 
 
 class _StoredRunFields(msgspec.Struct):
-    """The fields of run.json that `check` needs."""
+    """The part of `StoredRun` that `check` needs. The types of its other fields would double the imports."""
 
+    version: int = 1
     plan: _StoredPlanFields = _StoredPlanFields()
     # If this folder was created by `check --report` from an external history, such as one from Jepsen, this is the path
     # of the original file.
@@ -74,9 +75,10 @@ def _read_run_of_history(history: Path) -> _StoredRunFields | None:
         run = msgspec.json.decode((history.parent / "run.json").read_bytes(), type=_StoredRunFields)
     except (OSError, msgspec.DecodeError):
         return None
-    from splitbrain.harness.analysis.legacy_results import load_stored_findings
+    if run.version == 1:
+        from splitbrain.harness.migrations.findings import upgrade_findings
 
-    run.findings = load_stored_findings(run)
+        run.findings = upgrade_findings(msgspec.to_builtins(run))
     return run
 
 
@@ -139,7 +141,7 @@ def _find_verdict_of_core(folder: Path) -> dict[str, Any] | None:
     except JSON_READ_ERRORS:
         return None
     verdict = run.invalid_verdict or {}
-    return verdict if rows == verdict.get("core") and not run.imported_from else None
+    return verdict if rows == verdict.get("core") and not run.stored.imported_from else None
 
 
 def require_trusted_runs(paths: list[Path], trusted: list[Path]) -> None:

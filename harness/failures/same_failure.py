@@ -7,25 +7,21 @@ undecided read, but not the reverse.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
-from splitbrain.harness.diagnosis.earlier_formats import compute_earlier_finding_signature
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.stored_run import StoredRun
 
 
-def find_violation_to_reproduce(metadata: dict[str, Any]) -> Finding | None:
-    """Takes a run.json. Earlier releases did not examine a stopped run, whose stale read may be a loss."""
-    violation = find_primary_violation(load_stored_findings(metadata))
-    is_unexamined = (metadata.get("plan") or {}).get("stop_at_violation") and "examination" not in metadata
-    if violation and violation.rule == rules.STALE and is_unexamined:
+def find_violation_to_reproduce(stored: StoredRun) -> Finding | None:
+    violation = find_primary_violation(stored.findings)
+    if violation and violation.rule == rules.STALE and stored.is_unexamined:
         return replace(violation, rule=rules.STALE_OR_LOST, part="")
     return violation
 
@@ -34,7 +30,7 @@ def find_expected_failure(scenario: Scenario) -> Failure | None:
     """A scenario of an earlier release may name only a check, such as `history`."""
     failed = scenario.failure
     if scenario.signature:
-        return Failure(scenario.signature, signature_in_1_2=scenario.signature_in_1_2)
+        return Failure(scenario.signature)
     if failed is None:
         return None
     if failed.check == Check.HISTORY or failed.check not in set(Check):
@@ -73,8 +69,8 @@ def _match_violation(expected: Failure, violation: Finding) -> Match:
     if expected.signature == violation.check != seen.signature:
         return Match.POSSIBLE
     match = match_failure(expected, seen)
-    earlier = compute_earlier_finding_signature(violation)
-    if match is Match.SAME or (earlier and match_failure(expected, Failure(earlier)) is Match.SAME):
+    alias = seen.varying_alias
+    if match is Match.SAME or (alias and match_failure(expected, Failure(alias)) is Match.SAME):
         return Match.SAME
     before, now = get_anomaly_type(expected.signature), get_anomaly_type(seen.signature)
     proves_as_much = not now.is_undecided and (before.is_undecided or now.severity <= before.severity)

@@ -77,6 +77,7 @@ class Recovery(msgspec.Struct):
     outage_ns: dict[str, int] = {}  # for how long the final "reads" were seen to fail, if they came back
     # A step that the nodes provably did not take, such as "commit" in the simulator, and what they showed.
     stuck_step: tuple[str, str] | None = None
+    first_start_crash: str = ""  # describes it, if the cluster came up only without it
     has_lacked_probe: bool = False  # Reads lagged after the final restart, and no workload could send an update.
     standstill: Standstill | None = None  # a wait in vain, with or without the overtime
 
@@ -210,7 +211,6 @@ class Machine(msgspec.Struct):
     worst_stall_ns: int = 0  # the longest time in which the harness neither ran nor slept as planned
     stalls: list[tuple[int, int]] = []  # (start, end) of those of at least `MIN_STALL_NS`; release 1.2 recorded none
     cpu_waits: list[CpuWait] = []
-    loads: list[tuple[int, float]] = []  # (time, runnable threads for each core): what release 1.3 stored instead
     was_disk_full: bool = False  # or nearly so, when the run ended
     shortages: list[tuple[int, Shortage]] = []  # with their times
     overrun: Overrun | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -21,7 +22,7 @@ from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_index import RUN_SCHEMA, RunIndexRow, format_start_time
-from splitbrain.harness.util.files import temporary_path_for
+from splitbrain.harness.util.files import write_atomically
 
 SEED_TABLE_FILE = "runs.parquet"
 SEED_SCHEMA = pa.schema([*RUN_SCHEMA, ("simulated_seconds", pa.float64()), ("combination", pa.string())])
@@ -31,13 +32,12 @@ ROWS_PER_BATCH = 100_000
 def write_seed_table(
     path: Path, metadata: CampaignMetadata, results: CampaignResults, jobs: Iterable[JobResult]
 ) -> None:
-    """The rows are written in batches, because those of a large night would fill the memory."""
-    temporary_path = temporary_path_for(path)
-    rows = _generate_rows(metadata, results, jobs)
-    with pq.ParquetWriter(temporary_path, SEED_SCHEMA) as writer:
+    """The rows are compressed in batches, because those of a large night would fill the memory."""
+    rows, content = _generate_rows(metadata, results, jobs), io.BytesIO()
+    with pq.ParquetWriter(content, SEED_SCHEMA) as writer:
         while batch := list(islice(rows, ROWS_PER_BATCH)):
             writer.write_table(pa.Table.from_pylist(batch, schema=SEED_SCHEMA))
-    temporary_path.replace(path)
+    write_atomically(path, content.getvalue())
 
 
 def _generate_rows(
