@@ -262,6 +262,12 @@ class RareEffect(StrEnum):
     LOG_LINE = "a new log line"
 
 
+class InapplicableReason(str):
+    """Says that a fault type is not meant for this store. Nobody can help that, so it gets no warning."""
+
+    __slots__ = ()
+
+
 class UnsupportedFault(msgspec.Struct, frozen=True):
     """The reason why a cluster cannot inject a particular type of fault."""
 

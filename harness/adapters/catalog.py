@@ -23,6 +23,7 @@ from splitbrain.harness.adapters.builtin.raft_specific_checks import BUILTIN_HOO
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.declarations.settings import hide_secrets_in_settings
 from splitbrain.harness.adapters.loader import (
+    EXIT_MAKE_ERROR,
     EXIT_USAGE_ERROR,
     AdapterCapabilities,
     AdapterChoice,
@@ -49,6 +50,7 @@ from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.topology import Topology
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
@@ -502,11 +504,12 @@ def _load_in_subprocess(choice: AdapterChoice) -> LoadResult:
     )
     if process.stderr:
         sys.stderr.write(mask_secrets(process.stderr.decode(errors="replace")))
-    if process.returncode not in {0, EXIT_USAGE_ERROR} or not process.stdout:
+    if process.returncode not in {0, EXIT_USAGE_ERROR, EXIT_MAKE_ERROR} or not process.stdout:
         raise ClusterError(f"the adapter {choice.file} ended the process that loads it (exit {process.returncode})")
     result = msgspec.json.decode(process.stdout, type=LoadResult | str)
     if isinstance(result, LoadResult):
         return result
     if process.returncode == EXIT_USAGE_ERROR:
         raise UsageError(mask_secrets(result))
-    raise ClusterError(mask_secrets(result))
+    error = ClusterError(mask_secrets(result))
+    raise blame_build(error, BuildStage.MAKE) if process.returncode == EXIT_MAKE_ERROR else error

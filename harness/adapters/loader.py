@@ -54,6 +54,7 @@ from splitbrain.harness.adapters.source_lines import (
     locate_method_definition,
 )
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology, generate_node_names
+from splitbrain.harness.util.build_blame import get_build_blame
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.text_files import read_user_text
 
@@ -63,6 +64,7 @@ LOAD_TIMEOUT_SECONDS = 20.0
 # The timeout for an adapter's `prepare` method. It is long because that method may compile the store.
 PREPARE_TIMEOUT_SECONDS = 600.0
 EXIT_USAGE_ERROR = 2
+EXIT_MAKE_ERROR = 75  # of the client program
 TRIAL_NODES = 3
 # The methods that shipped adapters got later, by the earlier methods with which they have to agree.
 DEPENDENT_METHODS = {
@@ -589,6 +591,7 @@ def main() -> int:
             exit_status = EXIT_USAGE_ERROR
             results.put(str(error))
         except (AdapterError, ClientProgramError) as error:
+            exit_status = EXIT_MAKE_ERROR if get_build_blame(error) else 0
             results.put(str(error))
         except (Exception, SystemExit) as error:  # noqa: BLE001 - Any exception of the adapter is reported.
             results.put(f"{path} could not be prepared: {format_error_with_location(error, path)}")

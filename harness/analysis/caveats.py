@@ -23,7 +23,6 @@ from splitbrain.harness.faults.compound.records import SKIPPED_STEPS_EVIDENCE
 from splitbrain.harness.faults.compound.simple_steps import STEPS_MOVE
 from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.faults.crashes.records import CrashEvidence
-from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.record.fault_history import list_started_faults
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -108,7 +107,7 @@ def _describe_unread_replicas(log: RunLog) -> Iterator[str]:
 def _describe_missing_faults(log: RunLog) -> Iterator[str]:
     types_by_reason: dict[str, list[str]] = {}
     for name, reason in log.faults.unsupported_types.items():
-        if not is_other_language(reason):
+        if name not in log.faults.inapplicable_types:
             types_by_reason.setdefault(reason, []).append(name)
     for reason, types in types_by_reason.items():
         yield f"not tested: {join_with_and(types)} faults, which do not work here: {reason}"

@@ -11,8 +11,7 @@ from splitbrain.harness.campaigns.failure_groups import CampaignSummary
 from splitbrain.harness.campaigns.history.commits import CommitRange, find_commits_between
 from splitbrain.harness.campaigns.history.records import BrokenBuild, name_combinations
 from splitbrain.harness.campaigns.tallies import CampaignResults
-from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.util.errors import IN_BUILD
+from splitbrain.harness.util.build_blame import BuildStage
 
 
 def list_broken_builds(
@@ -29,9 +28,14 @@ def list_broken_builds(
         own = [index for index in indexes if results.tallies[index].start_error == error]
         combination, build, plan = names[own[0]], builds[own[0]], results.cells[own[0]].plan
         combinations = [names[index] for index in own]
-        if _is_about_fixed_build(error, plan):
+        blame = results.tallies[own[0]].start_blame
+        compiles = blame.stage is not BuildStage.MAKE
+        # An upgrade has a second build, for which no new commit is to blame. The nodes first start with `plan.build`.
+        if blame.is_other_build != plan.tests_other_build:
             fixed = plan if plan.tests_other_build else replace(plan, build=plan.other_build)
-            yield BrokenBuild(fixed.target_name, BuildIdentity(), combinations, error, BuildIdentity(), None, True)
+            yield BrokenBuild(
+                fixed.target_name, BuildIdentity(), combinations, error, BuildIdentity(), None, True, compiles
+            )
             continue
         worked = (
             runs.identity
@@ -42,10 +46,4 @@ def list_broken_builds(
         )
         last_good = next(worked, BuildIdentity())
         commits = find_commits_between(all_ranges, last_good, build)
-        yield BrokenBuild(plan.builds_name, build, combinations, error, last_good, commits)
-
-
-def _is_about_fixed_build(error: str, plan: Plan) -> bool:
-    """An upgrade has a second build, for which no new commit is to blame. The nodes first start with `plan.build`."""
-    is_about_other = bool(plan.other_build) and IN_BUILD.format(plan.other_build) in error
-    return is_about_other != plan.tests_other_build
+        yield BrokenBuild(plan.builds_name, build, combinations, error, last_good, commits, compiles=compiles)

@@ -49,6 +49,7 @@ from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.named_coverage import sum_named_faults
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
+from splitbrain.harness.util.build_blame import get_build_blame
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
@@ -306,7 +307,9 @@ def _run_plan_catching_errors(plan: Plan, runner: PlanRunner) -> RunResult:
     except ResultsWriteError:
         raise
     except (ClusterError, UsageError) as error:
-        return make_result_for_unstarted_run(plan, str(error))
+        result = make_result_for_unstarted_run(plan, str(error))
+        result.findings = [replace(finding, build_blame=get_build_blame(error)) for finding in result.findings]
+        return result
     except Exception as error:
         logger.exception("a run of the campaign failed: %s, seed %s", plan.target_name, plan.seed)
         return make_result_for_unstarted_run(plan, f"internal error: {type(error).__name__}: {error}")

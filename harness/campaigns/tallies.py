@@ -40,7 +40,7 @@ from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
-from splitbrain.harness.util.errors import CANNOT_BE_BUILT, blames_build
+from splitbrain.harness.util.build_blame import BuildBlame, BuildStage
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
@@ -211,6 +211,7 @@ class CellTally(msgspec.Struct):
     has_started: bool = False  # whether the clients of any run have sent something
     failed_starts: int = 0
     start_error: str = ""  # of the first of those
+    start_blame: BuildBlame = BuildBlame(BuildStage.START)
 
     @property
     def run_count(self) -> int:
@@ -308,9 +309,13 @@ class CampaignResults:
         record = result.record
         if _has_started(record):
             tally.has_started = True
-        elif _blames_build(record):
-            tally.failed_starts += MAX_FAILED_STARTS if CANNOT_BE_BUILT in record.reasons[0] else 1
-            tally.start_error = tally.start_error or record.reasons[0]
+            return
+        # Trouble of the machine may pass, and is no commit's fault.
+        blame = next((finding.build_blame for finding in record.findings if finding.build_blame), None)
+        if blame or any(finding.is_failure for finding in record.findings):
+            tally.failed_starts += MAX_FAILED_STARTS if blame and blame.stage is BuildStage.MAKE else 1
+            if not tally.start_error:
+                tally.start_error, tally.start_blame = record.reasons[0], blame or tally.start_blame
 
     def is_build_broken(self, cell_index: int) -> bool:
         tally = self.tallies[cell_index]
@@ -503,11 +508,6 @@ def _was_stopped(row: SeedResult, planned_seconds: float) -> bool:
     if row.has_broken_invariant and row.simulated_seconds:
         return True
     return row.outcome != Outcome.PASS and (not any(row.operations) or 0 < row.simulated_seconds < planned_seconds)
-
-
-def _blames_build(record: RunResult) -> bool:
-    """Trouble of the machine may pass, and is no commit's fault."""
-    return any(map(blames_build, record.reasons[:1])) or any(finding.is_failure for finding in record.findings)
 
 
 def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) -> list[int]:

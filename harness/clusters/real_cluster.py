@@ -79,7 +79,8 @@ from splitbrain.harness.nodes.output import STDOUT, CrashStart
 from splitbrain.harness.record.overruns import OverrunError
 from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.stacks.stack_file import WorkerCrash
-from splitbrain.harness.util.errors import DOES_NOT_START, HostError
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
+from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
@@ -189,7 +190,7 @@ class RealCluster:
     def _explain_startup_error(self, error: StartupError) -> None:
         """Adds the nodes' exits. Raises a plain `ClusterError` if a program could not even be launched."""
         if any(event.fields["code"] in NOT_LAUNCHED_STATUSES for event in self.exit_events):
-            raise NodeNotLaunchedError(f"{error}; the program {DOES_NOT_START}") from error
+            raise blame_build(NodeNotLaunchedError(f"{error}; the program does not start"), BuildStage.START) from error
         error.exits = self.exit_events
 
     def _start_cluster(self, workers: int, first_start: FirstStart) -> None:

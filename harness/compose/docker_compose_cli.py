@@ -23,7 +23,8 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import choose_context_variables
 from splitbrain.harness.containers.image_builds import BUILD_VARIABLES
 from splitbrain.harness.process.build_command import run_build_command
-from splitbrain.harness.util.errors import IMAGE_NOT_BUILT, UsageError
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.secrets.masking import mask_secrets
 
 COMPOSE_COMMANDS = (("docker", "compose"), ("docker-compose",))
@@ -128,8 +129,8 @@ def build_images(document: Mapping[str, Any], source: ComposeSource) -> None:
     if result.problem:
         lines = [line for line in mask_secrets("\n".join(result.last_lines)).splitlines() if line.strip()]
         last_lines = [line for line in lines if not LOG_LINE.match(line)][-BUILD_ERROR_LINE_COUNT:]
-        heading = f"the images of {source.label} {IMAGE_NOT_BUILT}: Compose {result.problem}"
-        raise ClusterError("\n  ".join([heading, *last_lines]))
+        heading = f"the images of {source.label} could not be built: Compose {result.problem}"
+        raise blame_build(ClusterError("\n  ".join([heading, *last_lines])), BuildStage.IMAGE)
 
 
 def _run_config(source: ComposeSource, *options: str) -> subprocess.CompletedProcess[str]:

@@ -20,7 +20,7 @@ from urllib3.exceptions import HTTPError
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.docker_engine import Engine, choose_context_variables, format_engine_error
 from splitbrain.harness.process.build_command import describe_build_timeout, read_build_limit_seconds, run_build_command
-from splitbrain.harness.util.errors import IMAGE_NOT_BUILT
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
 
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[0-9;]*m")
 BUILD_PROGRESS_PREFIXES = (" --->", "Step ", "Removing ")
@@ -65,7 +65,8 @@ def _build_with_buildkit(tag: str, dockerfile: Path, environment: dict[str, str]
     result = run_build_command(command, Path.cwd(), environment)
     if result.problem:
         output = " / ".join([line.strip() for line in result.last_lines if line.strip("- ")][-3:])
-        raise ClusterError(f"the image {tag} {IMAGE_NOT_BUILT}: `docker build` {result.problem}; before that: {output}")
+        message = f"the image {tag} could not be built: `docker build` {result.problem}; before that: {output}"
+        raise blame_build(ClusterError(message), BuildStage.IMAGE)
 
 
 def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
@@ -93,10 +94,10 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
         error_lines.append(f"the build {describe_build_timeout(limit_seconds)}")
     if not error_lines:
         return
-    message = f"the image {tag} {IMAGE_NOT_BUILT}: {error_lines[-1]}"
+    message = f"the image {tag} could not be built: {error_lines[-1]}"
     step_output = [
         line.strip() for line in output_lines if line.strip() and not line.startswith(BUILD_PROGRESS_PREFIXES)
     ]
     if step_output:
         message += f"; before that: {' / '.join(step_output[-2:])}"
-    raise ClusterError(message)
+    raise blame_build(ClusterError(message), BuildStage.IMAGE)

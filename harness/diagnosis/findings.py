@@ -19,6 +19,7 @@ import msgspec
 from splitbrain.checker import rules
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.build_blame import BuildBlame
 
 OUTCOMES = tuple(Outcome)  # The outcomes are ordered from worst to best.
 EXIT_STATUS: dict[str, int] = {
@@ -86,6 +87,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     occurs_without_loss: bool = False  # for an ignored condition that no lost update explains
     is_about_depth: bool = False  # for a missed pass criterion that only asks for more load or more faults
     first_start_crash: str = ""  # describes the crash in the cluster's first start that this failure has followed
+    build_blame: BuildBlame | None = None  # for an error that has kept the run from starting
     aliases: tuple[Alias, ...] = ()
     stack: tuple[str, ...] = ()  # of a crash, innermost first
     call_paths: tuple[tuple[str, ...], ...] = ()  # of each occurrence of a crash: its function and callers

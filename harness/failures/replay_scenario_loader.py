@@ -28,7 +28,7 @@ from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_READ_ERRORS
-from splitbrain.harness.util.text_files import read_user_text
+from splitbrain.harness.util.text_files import read_user_json, read_user_text
 from splitbrain.workloads.scripted_load import extract_operations_to_replay
 
 SCENARIO_FILE = "scenario.json"
@@ -128,7 +128,7 @@ def change_store_settings(source: ReplaySource, options: tuple[str, ...]) -> Rep
 
 def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
     try:
-        return msgspec.json.decode(read_user_text(path), type=expected_type)
+        return read_user_json(path, expected_type)
     except (OSError, msgspec.DecodeError, RecursionError) as error:
         raise UsageError(f"{path} cannot be replayed: {error}") from error
 

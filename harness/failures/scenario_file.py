@@ -10,12 +10,13 @@ import msgspec
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.migrations.scenarios import upgrade_scenario
 from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.text_files import decode_user_json
 
 
 def decode_scenario(text: bytes | str, base: Path = Path(), problem: str = "this is not a valid scenario") -> Scenario:
     """Its paths are relative to `base`. Raises `UsageError`, with the problem and the position of the error."""
     try:
-        content = msgspec.json.decode(text, type=dict[str, Any])
+        content = decode_user_json(text, dict[str, Any])
         if "version" not in content:
             text = msgspec.json.encode(upgrade_scenario(content, base))
         return msgspec.json.decode(text, type=Scenario)

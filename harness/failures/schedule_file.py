@@ -26,7 +26,7 @@ from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
-from splitbrain.harness.util.text_files import read_user_text
+from splitbrain.harness.util.text_files import read_user_json
 from splitbrain.harness.util.units import SECOND
 
 # If a scheduled fault would start too late in the run, the error message suggests a longer run: the start time of the
@@ -109,7 +109,7 @@ def _adopt_size_of_run(plan: Plan, earlier: Plan, given_options: Collection[str]
 def _read_entries(file: Path, path: str) -> list[Fault | NamedFaultEntry]:
     problem = f"{path} is not a schedule, such as schedule.json in the folder of a run"
     try:
-        documents = msgspec.json.decode(read_user_text(file), type=list[dict[str, Any]])
+        documents = read_user_json(file, list[dict[str, Any]])
     except (OSError, msgspec.DecodeError, RecursionError) as error:
         raise UsageError(f"{problem}: {error}") from error
     entries: list[Fault | NamedFaultEntry] = []

@@ -51,7 +51,7 @@ class GoProcessFinder:
             except OSError as error:
                 reasons.append(f"the node's program cannot be read: {error.strerror}")
             except UnsupportedProgramError as error:
-                reasons.append(str(error))
+                reasons.append(error.reason)
         raise UnsupportedProgramError(reasons[0] if reasons else "the node is not running")
 
     def _inspect(self, pid: int) -> GoProcess:
@@ -62,7 +62,7 @@ class GoProcessFinder:
                 try:
                     found = list_places(executable)
                 except UnsupportedProgramError as error:
-                    found = f"the node runs {executable.readlink().name}, and {error}"
+                    found = type(error.reason)(f"the node runs {executable.readlink().name}, and {error}")
                 if identify_executable(pid) != executable_id:  # After an exec, these may be another program's places.
                     raise ProcessLookupError
                 self._places_or_reasons[executable_id] = found

@@ -12,8 +12,9 @@ import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from splitbrain.harness.cluster import InapplicableReason
 from splitbrain.harness.holds.elf_image import ElfImage
-from splitbrain.harness.holds.places import NOT_GO, UnsupportedProgramError
+from splitbrain.harness.holds.places import UnsupportedProgramError
 
 
 class _Layout(NamedTuple):
@@ -189,4 +190,4 @@ def _find_table(image: ElfImage) -> tuple[int, _Layout, tuple[int, ...]]:
             return header, layout, image.unpack(f"<{_MODULEDATA_WORDS}Q", moduledata)
     if any(address % 16 == 0 for address in image.find_all(_BUILD_INFO_MAGIC)):
         raise UnsupportedProgramError("its function table has an unknown format; Go 1.16 or later is needed")
-    raise UnsupportedProgramError(NOT_GO)
+    raise UnsupportedProgramError(InapplicableReason("it is not a Go program"))

@@ -10,7 +10,6 @@ from enum import StrEnum
 
 import msgspec
 
-NOT_GO = "it is not a Go program"
 # The compiler numbers the closures of a function, and the wrappers of its `defer` and `go` statements.
 _CLOSURE_SUFFIX = re.compile(r"(?:(?:\.func|\.deferwrap|\.gowrap|·dwrap·|-range|\.)\d+)+$")
 
@@ -18,10 +17,9 @@ _CLOSURE_SUFFIX = re.compile(r"(?:(?:\.func|\.deferwrap|\.gowrap|·dwrap·|-rang
 class UnsupportedProgramError(Exception):
     """A program has no places. The message says why, as in "it is not a Go program"."""
 
-
-def is_other_language(reason: str) -> bool:
-    """Returns whether holds fail only for this reason, at each node. Nobody can help that, so it gets no warning."""
-    return all(part.endswith(NOT_GO) for part in reason.split("; "))
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason  # Unlike `str(error)`, it stays an `InapplicableReason`.
 
 
 class PlaceKind(StrEnum):

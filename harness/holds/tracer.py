@@ -84,7 +84,7 @@ class Tracer:
         try:
             return self.untraceable_reason([self.processes.find_server(pids).pid]) if pids else INVISIBLE_REASON
         except UnsupportedProgramError as error:
-            return str(error)
+            return error.reason
 
     def untraceable_reason(self, pids: Collection[int]) -> str | None:
         """Attaches to these processes for a moment, whatever their language. Returns why that fails, or None."""

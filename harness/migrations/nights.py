@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +19,13 @@ from splitbrain.harness.migrations.plans import upgrade_plan
 from splitbrain.harness.migrations.runs import add_search_caveats
 from splitbrain.harness.migrations.signatures import migrate_legacy_failure_signature, migrate_legacy_failure_signatures
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.build_blame import BuildBlame, BuildStage
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 
 OUTCOME_IN_MARKDOWN = re.compile(rf"# Campaign .*: ({'|'.join(Outcome)})\n\n(.*)\n")
 RENAMED_ROWS = {"without an answered write after a killed leader, median": "failover time, median"}
+MAKE_FAILED = "cannot be built"
+STAGES = {MAKE_FAILED: BuildStage.MAKE, "could not be built": BuildStage.IMAGE, "does not start": BuildStage.START}
 ROW_OUTCOME, ROW_REASONS, ROW_SIGNATURES = 1, 5, 7  # positions in the array of one seed's result
 
 
@@ -37,6 +40,7 @@ def upgrade_job_result(
     record = add_search_caveats(upgrade_names(job["record"]))
     if record["outcome"] != Outcome.PASS:
         record["findings"] = upgrade_findings(record)
+        record["findings"] = _add_build_blame(record["findings"], record["reasons"])
     for row in job["rows"]:
         if row[ROW_OUTCOME] == Outcome.VIOLATION and not any(row[ROW_SIGNATURES : ROW_SIGNATURES + 1]):
             findings = parse_legacy_failure_messages(row[ROW_REASONS], Outcome.VIOLATION)
@@ -51,7 +55,9 @@ def upgrade_summary(summary: dict[str, Any]) -> dict[str, Any]:
     """Takes a findings.json."""
     upgraded = upgrade_names(summary)
     groups = [_upgrade_group(group) | _read_wording(group) for group in upgraded.get("groups", ())]
-    return {**upgraded, "groups": groups, "combinations": list(map(_add_hampered, upgraded.get("combinations", ())))}
+    combinations = list(map(_add_hampered, upgraded.get("combinations", ())))
+    broken = [each | {"compiles": MAKE_FAILED not in each["error"]} for each in upgraded.get("broken_builds", ())]
+    return {**upgraded, "groups": groups, "combinations": combinations, "broken_builds": broken}
 
 
 def upgrade_comparison(comparison: dict[str, Any]) -> dict[str, Any]:
@@ -66,6 +72,13 @@ def read_markdown_verdict(folder: Path) -> tuple[Outcome | None, str]:
     except OSError:
         return None, ""
     return (Outcome(match[1]), match[2]) if match else (None, "")
+
+
+def _add_build_blame(findings: Sequence[Any], reasons: Sequence[str]) -> list[Finding]:
+    """Only the message said that a build was at fault."""
+    stage = next((stage for words, stage in STAGES.items() if words in "".join(reasons[:1])), None)
+    converted = msgspec.convert(msgspec.to_builtins(findings), list[Finding])
+    return [msgspec.structs.replace(each, build_blame=BuildBlame(stage) if stage else None) for each in converted]
 
 
 def _upgrade_group(stored: dict[str, Any]) -> dict[str, Any]:

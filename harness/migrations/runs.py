@@ -22,6 +22,7 @@ from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.record.subjects import CpuWait
 
 OMITTED_BY_SEARCH = "left out by the search in this run"
+NOT_GO = "it is not a Go program"
 
 
 def upgrade_run_json(content: dict[str, Any]) -> dict[str, Any]:
@@ -77,7 +78,13 @@ def upgrade_run_log(log: dict[str, Any]) -> dict[str, Any]:
     """Release 1.3 has sampled the whole machine's load. It counts as a wait of the clients."""
     loads = msgspec.convert(log.get("loads", []), list[tuple[int, float]])
     waits = [CpuWait(start, end, {"": 1 - 1 / load}) for (start, _), (end, load) in pairwise(loads) if load > 1]
-    return log | {"plan": upgrade_plan(log.get("plan")), "cpu_waits": [*log.get("cpu_waits", ()), *waits]}
+    reasons = log.get("unsupported_fault_types", {})
+    inapplicable = [name for name, text in reasons.items() if all(each.endswith(NOT_GO) for each in text.split("; "))]
+    return log | {
+        "plan": upgrade_plan(log.get("plan")),
+        "inapplicable_types": inapplicable,
+        "cpu_waits": [*log.get("cpu_waits", ()), *waits],
+    }
 
 
 def _identify_build(run: dict[str, Any]) -> BuildIdentity:

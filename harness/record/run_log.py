@@ -49,6 +49,7 @@ from splitbrain.harness.record.subjects import (
     Times,
 )
 from splitbrain.harness.topology import RoleLayout
+from splitbrain.harness.util.build_blame import BuildBlame
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -162,9 +163,11 @@ class RunLog(msgspec.Struct):
     def findings_of_checks(self, *checks: Check) -> list[Finding]:
         return [finding for finding in self.findings if finding.check in checks]
 
-    def add_infrastructure_error(self, message: str) -> None:
+    def add_infrastructure_error(self, message: str, blame: BuildBlame | None = None) -> None:
         """Records a failure of the host, the adapter or the harness, for which the store is not to blame."""
-        self.findings.append(Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message))
+        self.findings.append(
+            Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=message, build_blame=blame)
+        )
 
     def record_exit(self, event: NodeEvent, at_ns: int) -> RecordedExit:
         nodes = self.nodes

@@ -114,6 +114,7 @@ class Faults(msgspec.Struct):
     types: tuple[str, ...] = msgspec.field(default=(), name="fault_types")
     # The types that `--faults chaos` has left out, and why each does not work here.
     unsupported_types: dict[str, str] = msgspec.field(default_factory=dict, name="unsupported_fault_types")
+    inapplicable_types: list[str] = []  # those that are not meant for this store
     steps: list[FaultProgress] = msgspec.field(default_factory=list, name="fault_steps")
     were_delayed: bool = msgspec.field(default=False, name="faults_delayed")  # to let the cluster recover
     disks: DiskObservations = msgspec.field(default_factory=DiskObservations)

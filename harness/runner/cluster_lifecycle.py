@@ -20,7 +20,7 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
 from splitbrain.harness.analysis.consistency import list_model_guarantees
 from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
-from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
+from splitbrain.harness.cluster import Cluster, ClusterError, InapplicableReason, StartupError, UnsupportedFault
 from splitbrain.harness.clusters.budget import read_users_budget
 from splitbrain.harness.clusters.capacity_monitor import StoreFullError
 from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
@@ -36,7 +36,6 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import find_write_fault_ids, parse_fault_type_from_name
-from splitbrain.harness.holds.places import is_other_language
 from splitbrain.harness.record.overruns import OverrunError
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import MIN_STALL_NS
@@ -56,6 +55,7 @@ from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_t
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.follow_ups import prepare_follow_ups
 from splitbrain.harness.search.history import SearchHistory
+from splitbrain.harness.util.build_blame import get_build_blame
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
@@ -215,7 +215,7 @@ def _record_run_error(log: RunLog, folder: Path | None, error: Exception) -> Non
     elif isinstance(error, OverrunError):
         log.machine.overrun = error.overrun
     elif isinstance(error, ClusterError):
-        log.add_infrastructure_error(str(error))
+        log.add_infrastructure_error(str(error), get_build_blame(error))
     elif isinstance(error, OSError):
         log.add_infrastructure_error(f"the run could not continue: {error}")
     else:
@@ -288,11 +288,13 @@ def _drop_unsupported_chaos_faults(
     if not unsupported_faults:
         return
     for unsupported in unsupported_faults:
-        if not is_other_language(unsupported.reason):
+        if isinstance(unsupported.reason, InapplicableReason):
+            log.faults.inapplicable_types.append(unsupported.fault)
+        else:
             progress.print_message(
                 f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
             )
-    unsupported_types = {unsupported.fault: unsupported.reason for unsupported in unsupported_faults}
+    unsupported_types = {unsupported.fault: str(unsupported.reason) for unsupported in unsupported_faults}
     faults = log.schedule
     if search_history is not None:
         faults = plan_chaos_schedule(log.plan, search_history, unsupported_types)

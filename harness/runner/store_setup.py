@@ -20,7 +20,8 @@ from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.runner.footprint import announce_probe
 from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function
 from splitbrain.harness.simenv.environment_parameters import Conditions
-from splitbrain.harness.util.errors import IN_BUILD, UsageError, blames_build
+from splitbrain.harness.util.build_blame import blame_build, get_build_blame
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
 
@@ -64,8 +65,9 @@ def _prepare_builds(
                 plan.system, build, settings, progress.print_message, plan.options, varied_options, role_counts
             )
         except (UsageError, ClusterError) as error:
-            if plan.other_build and blames_build(str(error)):
-                error.args = (f"{IN_BUILD.format(build)}{error}",)
+            if plan.other_build and (blame := get_build_blame(error)):
+                error.args = (f"in the build {build}: {error}",)
+                blame_build(error, blame.stage, is_other_build=build == plan.other_build)
             raise
 
     adapter = prepare_build(plan.build)

@@ -5,12 +5,6 @@ from __future__ import annotations
 import difflib
 from collections.abc import Collection
 
-# With these words, the error of a run that has not started blames the store's build, and not the machine.
-CANNOT_BE_BUILT = "cannot be built"
-IMAGE_NOT_BUILT = "could not be built"  # A step of a Dockerfile may also fail for lack of a network.
-DOES_NOT_START = "does not start"
-IN_BUILD = "in the build {}: "  # An upgrade has two, so an error in preparing one begins with this.
-
 
 class UsageError(Exception):
     """The user requested something that does not exist or makes no sense. The message says what is expected."""
@@ -37,7 +31,3 @@ def require_known_name(kind: str, name: str, known_names: Collection[str], liste
     else:
         hint = f"known: {', '.join(sorted(listed or known_names))}"
     raise UsageError(f"unknown {kind} {name!r}; {hint}")
-
-
-def blames_build(message: str) -> bool:
-    return any(words in message for words in (CANNOT_BE_BUILT, IMAGE_NOT_BUILT, DOES_NOT_START))

@@ -26,7 +26,11 @@ def read_user_text(path: Path, errors: str = "strict") -> str:
 
 def read_user_json(path: Path, schema: type[T]) -> T:
     """Raises like `read_user_text` and `msgspec.json.decode`, but a syntax error names its line instead of a byte."""
-    data = read_user_text(path).encode()
+    return decode_user_json(read_user_text(path), schema)
+
+
+def decode_user_json(text: str | bytes, schema: type[T]) -> T:
+    data = text.encode() if isinstance(text, str) else text
     try:
         return msgspec.json.decode(data, type=schema)
     except msgspec.DecodeError as error:

@@ -36,7 +36,8 @@ from splitbrain.harness.adapters.preparation.image import (
 )
 from splitbrain.harness.cache_directory import cache_folder, select_unused
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.util.errors import DOES_NOT_START, UsageError, require_known_name
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
+from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import rename_folder_unless_exists
 from splitbrain.harness.util.operating_system import explain_why_real_clusters_cannot_run
 from splitbrain.raftnode.bugs import BUGS, Bug
@@ -358,7 +359,10 @@ def _query_node_program(build: NodeBuild, option: str) -> str:
     except subprocess.TimeoutExpired:
         return ""
     if process.returncode and process.stderr.startswith("Traceback"):
-        raise BrokenNodeError(f"the node of {build.name} {DOES_NOT_START}: {process.stderr.splitlines()[-1]}")
+        raise blame_build(
+            BrokenNodeError(f"the node of {build.name} does not start: {process.stderr.splitlines()[-1]}"),
+            BuildStage.START,
+        )
     return process.stdout
 
 

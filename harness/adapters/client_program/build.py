@@ -13,6 +13,7 @@ import shutil
 from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
 from splitbrain.harness.adapters.preparation.build_environment import make_environment, make_revision_environment
 from splitbrain.harness.process.build_command import run_build_command
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
 
 MAX_BUILD_OUTPUT_LINES = 30
 
@@ -52,12 +53,13 @@ def _run_make(program: ClientProgram, environment: dict[str, str]) -> None:
         fcntl.flock(folder_fd, fcntl.LOCK_EX)
         build = run_build_command(program.make, program.folder, environment)
     except OSError as error:
-        raise ClientProgramError(
-            f"the client program cannot be built: {program.make[0]}: {error.strerror}. Install it, or correct `make`"
-        ) from error
+        message = f"the client program cannot be built: {program.make[0]}: {error.strerror}"
+        raise blame_build(ClientProgramError(f"{message}. Install it, or correct `make`"), BuildStage.MAKE) from error
     finally:
         os.close(folder_fd)
     if build.problem:
         problem = build.problem if build.has_timed_out else "failed"
         headline = f"the client program cannot be built: `{shlex.join(program.make)}` {problem} in {program.folder}"
-        raise ClientProgramError("\n".join([headline, *build.last_lines[-MAX_BUILD_OUTPUT_LINES:]]))
+        raise blame_build(
+            ClientProgramError("\n".join([headline, *build.last_lines[-MAX_BUILD_OUTPUT_LINES:]])), BuildStage.MAKE
+        )

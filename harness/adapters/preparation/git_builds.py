@@ -26,7 +26,8 @@ from splitbrain.harness.adapters.preparation.git.relocation import find_file_bou
 from splitbrain.harness.adapters.preparation.git.repository import WHOLE_FOLDER, Repository
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.process.build_command import run_build_command
-from splitbrain.harness.util.errors import CANNOT_BE_BUILT, UsageError
+from splitbrain.harness.util.build_blame import BuildStage, blame_build
+from splitbrain.harness.util.errors import UsageError
 
 __all__ = ["WHOLE_FOLDER", "BuiltSources", "FullDiskError", "Repository", "build_store_from_source"]
 
@@ -244,17 +245,19 @@ def _run_make(
         return
     command = shlex.join(make)
     if _hung_builds and (message := _hung_builds.get((folder, command, identify_sources()))):
-        raise BuildError(message)
+        raise blame_build(BuildError(message), BuildStage.MAKE)
     print_message(f"building {target}: {command}")
     try:
         result = run_build_command(make, folder, environment)
     except OSError as error:
-        raise UsageError(f"{target} {CANNOT_BE_BUILT}: `{command}` in {folder}: {error.strerror}") from error
+        raise blame_build(
+            UsageError(f"{target} cannot be built: `{command}` in {folder}: {error.strerror}"), BuildStage.MAKE
+        ) from error
     if result.problem:
-        summary, output = f"{target} {CANNOT_BE_BUILT}: `{command}` {result.problem} in {folder}", result.last_lines
+        summary, output = f"{target} cannot be built: `{command}` {result.problem} in {folder}", result.last_lines
         # A parallel build may print much more after it has found the disk full.
         causes = [line for line in output[:-BUILD_ERROR_LINES] if _mentions_full_disk(line)]
         message = "\n".join([summary, *causes[:1], *output[-BUILD_ERROR_LINES:]])
         if result.has_timed_out:
             _hung_builds[folder, command, identify_sources()] = message
-        raise BuildError(message)
+        raise blame_build(BuildError(message), BuildStage.MAKE)

@@ -18,7 +18,6 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.util.errors import CANNOT_BE_BUILT
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count
 
@@ -74,10 +73,7 @@ class BrokenBuild(msgspec.Struct, frozen=True):
     last_good: BuildIdentity  # of the latest night in which it started
     commits: CommitRange | None  # since then
     is_fixed: bool = False  # whether it is that build of an upgrade which the night does not follow
-
-    @property
-    def compiles(self) -> bool:
-        return CANNOT_BE_BUILT not in self.error
+    compiles: bool = True
 
     @property
     def title(self) -> str:

@@ -18,7 +18,7 @@ from random import Random
 
 import msgspec
 
-from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.cluster import ClusterError, Fault, InapplicableReason
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext, FaultTargets
 from splitbrain.harness.faults.descriptions import format_nodes
@@ -150,7 +150,7 @@ def _run_real_holds(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
                 raise ClusterError(_describe_gone_places(parameters.places))
     if not has_taken_effect and not _report_first_hold(lifecycle, traced):
         reason = _find_unsupported_reason(ctx, [node for node in nodes if node.is_serving]) or NO_PLACE_REACHED
-        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=str(reason))
         return
     if parameters.places is None:
         places = sorted({hold.place for each in traced for hold in (*each.holds, *each.traps)})
@@ -182,7 +182,8 @@ def _find_unsupported_reason(ctx: FaultContext, nodes: Sequence[ClusterNode]) ->
         if reason is None:
             return None
         reasons.append(reason)
-    return "; ".join(dict.fromkeys(reasons)) or None
+    text = "; ".join(dict.fromkeys(reasons))
+    return (InapplicableReason(text) if all(isinstance(each, InapplicableReason) for each in reasons) else text) or None
 
 
 def _sample_hold_variant(variant: str, rng: Random, _number: int) -> SampledFault:

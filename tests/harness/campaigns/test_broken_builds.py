@@ -15,6 +15,7 @@ from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.driver.scenario import default_simulator_parameters
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.store_setup import prepare_plan_adapter
+from splitbrain.harness.util.build_blame import BuildBlame, BuildStage
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness import failing_store
 from tests.support.harness.fake_campaign import INFRASTRUCTURE_PROBLEM, make_result_with_findings, run_fake_campaign
@@ -79,13 +80,11 @@ def test_one_seed_that_cannot_start_does_not_end_its_combination(tmp_path):
     assert run_fake_campaign(tmp_path, run, Campaign("x", (Matrix(seeds="1..5"),), retries=2)).results.run_count == 5
 
 
-@pytest.mark.parametrize(
-    "error, is_broken",
-    [("the Docker engine did not build the image x: timed out", False), ("the image x could not be built: no", True)],
-)
-def test_trouble_of_the_machine_is_no_broken_build(tmp_path, error, is_broken):
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_trouble_of_the_machine_is_no_broken_build(tmp_path, is_broken):
     def run(plan, *_):
-        problem = Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=error)
+        blame = BuildBlame(BuildStage.IMAGE) if is_broken else None
+        problem = Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence="no image", build_blame=blame)
         return make_result_with_findings(plan, *[problem] * (plan.seed <= 4))
 
     report = run_fake_campaign(tmp_path, run, Campaign("x", (Matrix(seeds="1..8"),), retries=0))
