@@ -273,6 +273,7 @@ class UnsupportedFault(msgspec.Struct, frozen=True):
 
     fault: str  # `fault` is the name of the fault type.
     reason: str
+    is_inapplicable: bool = False  # see `InapplicableReason`
 
 
 class ClusterError(Exception):

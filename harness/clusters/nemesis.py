@@ -96,7 +96,7 @@ class Nemesis:
         self._lifecycles[fault.id] = lifecycle
         if fault_type.real is None or (fault_type.select_edges and not self._context.optional_partitions):
             lifecycle.report_phase(FaultPhase.REQUESTED)
-            lifecycle.report_phase(FaultPhase.UNSUPPORTED, reason=self.unsupported_reason(fault.family) or "")
+            lifecycle.report_phase(FaultPhase.UNSUPPORTED, reason=str(self.unsupported_reason(fault.family) or ""))
             return
         targets = self._resolve_fault_targets(lifecycle, leaders, fault_type.real.can_target)
         lifecycle.report_phase(FaultPhase.REQUESTED)

@@ -26,6 +26,7 @@ from splitbrain.harness.cluster import (
     Completion,
     Fault,
     FaultProgress,
+    InapplicableReason,
     IoUringRefusedError,
     NodeEvent,
     OperationRequest,
@@ -481,7 +482,7 @@ class RealCluster:
 
     def check_fault_support(self, fault_type: str) -> UnsupportedFault | None:
         reason = self.nemesis.unsupported_reason(fault_type)
-        return UnsupportedFault(fault_type, reason) if reason else None
+        return UnsupportedFault(fault_type, str(reason), isinstance(reason, InapplicableReason)) if reason else None
 
     def subscribe(self, kinds: frozenset[str]) -> None:
         if EventKind.APPENDED in kinds:

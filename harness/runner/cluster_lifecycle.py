@@ -20,7 +20,7 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.declarations.consistency_levels import get_required_consistency_model
 from splitbrain.harness.analysis.consistency import list_model_guarantees
 from splitbrain.harness.analysis.durability import list_faults_ruled_out_by_io_uring, make_untested_fault_finding
-from splitbrain.harness.cluster import Cluster, ClusterError, InapplicableReason, StartupError, UnsupportedFault
+from splitbrain.harness.cluster import Cluster, ClusterError, StartupError, UnsupportedFault
 from splitbrain.harness.clusters.budget import read_users_budget
 from splitbrain.harness.clusters.capacity_monitor import StoreFullError
 from splitbrain.harness.clusters.first_start import FirstStart, plan_crash_during_first_boot
@@ -288,13 +288,13 @@ def _drop_unsupported_chaos_faults(
     if not unsupported_faults:
         return
     for unsupported in unsupported_faults:
-        if isinstance(unsupported.reason, InapplicableReason):
+        if unsupported.is_inapplicable:
             log.faults.inapplicable_types.append(unsupported.fault)
         else:
             progress.print_message(
                 f"chaos leaves out {unsupported.fault} faults, which do not work here: {unsupported.reason}"
             )
-    unsupported_types = {unsupported.fault: str(unsupported.reason) for unsupported in unsupported_faults}
+    unsupported_types = {unsupported.fault: unsupported.reason for unsupported in unsupported_faults}
     faults = log.schedule
     if search_history is not None:
         faults = plan_chaos_schedule(log.plan, search_history, unsupported_types)
