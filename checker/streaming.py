@@ -159,12 +159,26 @@ class _StreamedObject:
                 self.impossible_op = self._sweep.advance()
                 if self.impossible_op:
                     self.possible_states = [self._model.describe(state) for state in self._sweep.possible_states]
-        except (CannotCheckOnlineError, NewAttributeError, OutOfBudgetError) as error:
+        except NewAttributeError as error:
+            self._restart_sweep(op, str(error))
+        except (CannotCheckOnlineError, OutOfBudgetError) as error:
             self.stop_online_check(str(error))
         except (ModelError, MemoryError):
             raise
         except Exception as error:  # noqa: BLE001 - a bug in a user-defined model must not affect the other objects
             self.stop_online_check(describe_exception(error))
+
+    def _restart_sweep(self, latest: Op, reason: str) -> None:
+        """Gives a new sweep all operations so far, which it tells apart by the attribute that `step` has read."""
+        if self.stored_ops is None:
+            self.stop_online_check(reason)
+            return
+        self._sweep = OnlineSweep(self._model, self._meter, _MAX_FRONTIER_SIZE)
+        for op in sorted([*self.stored_ops, *self.open_ops.values()], key=lambda op: op.invoked):
+            self._sweep.invoke(op)
+        for op in self.stored_ops[:-1]:
+            self._sweep.complete(op)
+        self._check_online(latest)
 
     def _recheck_if_due(self) -> None:
         """Checks this key's stored history from scratch, if it has grown enough since the last such check.

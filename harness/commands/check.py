@@ -63,6 +63,7 @@ from splitbrain.harness.commands.saved_run import (
     HISTORY_FILE,
     HistoryToCheck,
     describe_violation_not_visible_in_history,
+    downgrade_if_starts_were_invented,
     find_run_consistency_model,
     list_histories_to_check,
     recheck_history_with_run_settings,
@@ -318,7 +319,14 @@ def _check_and_write_report(file: Path, source: Path, settings: CheckSettings, o
     try:
         rename_fields_reserved_by_harness(folder.path / HISTORY_FILE)
         command_line = shlex.join([PROGRAM, *sys.argv[1:]])
-        page = write_report_for_imported_history(folder, file, result.verdict, checked_consistency, command_line)
+        page = write_report_for_imported_history(
+            folder,
+            file,
+            result.verdict,
+            checked_consistency,
+            command_line,
+            has_only_completions=original.has_only_completions,
+        )
     except Exception as error:
         # The check itself has succeeded, so its verdict is returned even if the HTML report cannot be written.
         logger.exception("the report of %s could not be written", file)
@@ -428,7 +436,7 @@ def _make_check_command(file: Path, settings: CheckSettings) -> list[str]:
 def _check_complete_file(file: Path, settings: CheckSettings, display: CheckProgressDisplay) -> Verdict:
     if (verdict := recheck_history_with_run_settings(file, settings, display)) is not None:
         return verdict
-    return _check_file_with_settings(file, settings, display)
+    return downgrade_if_starts_were_invented(_check_file_with_settings(file, settings, display), file)
 
 
 def _check_file_with_settings(

@@ -62,6 +62,7 @@ class _StoredRunFields(msgspec.Struct):
     # If this folder was created by `check --report` from an external history, such as one from Jepsen, this is the path
     # of the original file.
     imported_from: str = msgspec.field(default="", name="history_of")
+    has_only_completions: bool = False
     outcome: str = ""
     reasons: list[str] = []
     findings: list[Finding] = []
@@ -80,6 +81,14 @@ def _read_run_of_history(history: Path) -> _StoredRunFields | None:
 
         run.findings = upgrade_findings(msgspec.to_builtins(run))
     return run
+
+
+def downgrade_if_starts_were_invented(verdict: Verdict, history: Path) -> Verdict:
+    """The import of a history with only completions has added invocations, so that the report can draw it."""
+    is_copy = verdict.verdict == "valid" and history.stem == Path(HISTORY_FILE).stem
+    if is_copy and (run := _read_run_of_history(history.with_name(HISTORY_FILE))) and run.has_only_completions:
+        return verdict.downgrade_to_unknown(f"its invocations were added to {run.imported_from}: check that file")
+    return verdict
 
 
 def list_histories_to_check(path: Path, settings: CheckSettings) -> list[HistoryToCheck]:

@@ -22,6 +22,7 @@ from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.record.subjects import CpuWait
 
 OMITTED_BY_SEARCH = "left out by the search in this run"
+MASKING_CAVEAT = "a secret was overwritten after the analysis"
 NOT_GO = "it is not a Go program"
 
 
@@ -41,6 +42,8 @@ def upgrade_run_json(content: dict[str, Any]) -> dict[str, Any]:
             has_own_frames = any(alias.naming == Naming.CRASH_SITES for alias in primary.aliases)
             upgraded["plan"]["alias_namings"] = list_needed_namings(primary.signature, has_own_frames=has_own_frames)
     upgraded["is_unexamined"] = bool(_get_table(run, "plan").get("stop_at_violation")) and "examination" not in run
+    if isinstance(caveats := run.get("caveats"), list):
+        upgraded["masking_caveats"] = [each for each in caveats if str(each).startswith(MASKING_CAVEAT)]
     return add_search_caveats(run | upgraded)
 
 

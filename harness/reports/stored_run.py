@@ -63,6 +63,7 @@ class StoredRun(RunFacts, kw_only=True):
     imported_from: str = msgspec.field(default="", name="history_of")  # the file, if `check --report` made the run
     outcome: Outcome | None = None  # None if the run was never analyzed
     criteria: list[PassCriterion] = msgspec.field(default=[], name="floors")
+    masking_caveats: tuple[str, ...] = ()  # those of the caveats that no analysis can derive again
     worst_stall_ms: int = 0
     overrun: Overrun | None = None
     is_unexamined: bool = False  # It stopped at a violation without an examination, so its stale read may be a loss.

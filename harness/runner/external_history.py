@@ -73,7 +73,7 @@ def import_history(
 
 
 def write_report_for_imported_history(
-    folder: RunFolder, file: Path, verdict: Verdict, guarantee: str, command: str
+    folder: RunFolder, file: Path, verdict: Verdict, guarantee: str, command: str, *, has_only_completions: bool = False
 ) -> Path:
     """Writes the result files and the report for an imported history. Returns the report's path.
 
@@ -95,6 +95,7 @@ def write_report_for_imported_history(
         {
             "version": RUN_FILE_VERSION,
             "history_of": str(file),
+            "has_only_completions": has_only_completions,
             "outcome": outcome,
             "reasons": [reason],
             "findings": [Finding(outcome, check, verdict.rule, promise=guarantee, evidence=evidence)],

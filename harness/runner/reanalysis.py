@@ -27,7 +27,6 @@ from splitbrain.harness.reports.stored_run import StoredRun
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.run_pruning import LEFT_OUT_FILE
 from splitbrain.harness.runner.analyzed_run import join_analysis
-from splitbrain.harness.runner.result_masking import MASKING_CAVEAT
 from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
@@ -65,7 +64,7 @@ def reanalyze_run(
         require_trusted_files([find_adapter(log.plan.system).file], folder, trusted)
         resolve_plan(log.plan)
     analysis = analyze_run(log, print_message)
-    analysis.caveats += [line for line in run.stored.caveats if line.startswith(MASKING_CAVEAT)]
+    analysis.caveats += run.stored.masking_caveats
     current = join_analysis(folder, run.stored, log, analysis)
     return Reanalysis(run, current, list(_list_gaps(folder, log, lost_logs)))
 

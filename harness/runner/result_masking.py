@@ -14,19 +14,20 @@ from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import RecordedExit
 from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_in_data
 
-MASKING_CAVEAT = "a secret was overwritten after the analysis, so checksums may fail in"
 
-
-def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> None:
-    """Also adds a caveat if masking has changed data files that the run keeps."""
+def mask_analysis(analysis: RunAnalysis, masked_data_files: Sequence[str]) -> list[str]:
+    """Also adds a caveat if masking has changed data files that the run keeps, and returns what it has added."""
     analysis.findings = list(map(_mask_finding, analysis.findings))
     analysis.symptoms = list(map(_mask_finding, analysis.symptoms))
     analysis.excused_crashes = [
         replace(crash, message=mask_secrets(crash.message)) for crash in analysis.excused_crashes
     ]
     analysis.lowered = [replace(each, lines=list(map(mask_secrets, each.lines))) for each in analysis.lowered]
-    if masked_data_files and analysis.outcome != Outcome.PASS:
-        analysis.caveats.append(f"{MASKING_CAVEAT} {', '.join(masked_data_files)}")
+    if not masked_data_files or analysis.outcome == Outcome.PASS:
+        return []
+    caveat = f"a secret was overwritten after the analysis, so checksums may fail in {', '.join(masked_data_files)}"
+    analysis.caveats.append(caveat)
+    return [caveat]
 
 
 def mask_run_log(log: RunLog) -> RunLog:

@@ -196,7 +196,7 @@ def run_scenario(
         analysis = analyze_run(log, progress.print_message)
         if analysis.outcome == Outcome.PASS:
             folder.delete_node_data()
-    mask_analysis(analysis, masked_data_files)
+    metadata["masking_caveats"] = mask_analysis(analysis, masked_data_files)
     if analysis.findings_of_checks(Check.INTERRUPTED):
         # The user pressed Ctrl-C during the analysis, so a violation may have gone unnoticed. Mark the run as
         # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.

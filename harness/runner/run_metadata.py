@@ -36,6 +36,7 @@ class RunMetadata(TypedDict):
     # This is a digest of the simulator's code. A replay uses it to detect that the code has changed.
     simulator: NotRequired[str]
     command: str
+    masking_caveats: NotRequired[list[str]]  # added after the analysis
     trial: NotRequired[dict[str, Any] | None]  # `trial` is the result of testing the adapter before the run.
 
 

@@ -53,7 +53,9 @@ def _pop_trailing_lines(table: Table) -> str:
     body, text = table.value.body, ""
     while body and body[-1][0] is None:
         text = body.pop()[1].as_string() + text
-    return text
+    last = body[-1][1] if body else None
+    inner = last[-1] if isinstance(last, AoT) and last else last
+    return _pop_trailing_lines(inner) + text if isinstance(inner, Table) else text
 
 
 def _make_inline(value: Any) -> Any:

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from splitbrain.checker import History, check, make_model
+from splitbrain.checker import Checker, History, Model, check, make_model
 from tests.support.checker.command_line import run_check
 
 VALID, INVALID, ASKS, UNKNOWN = range(4)
@@ -135,3 +135,29 @@ def test_report_of_a_pipe_has_the_same_verdict(result, status, tmp_path):
         with open(write_fd, "w") as pipe:
             pipe.writelines(f"{json.dumps(event)}\n" for event in [*WRITES, completion(2, "read", result)])
         assert run_check([f"/dev/fd/{read_fd}", "--report", "--out", str(tmp_path)]) == status
+
+
+def test_imported_copy_of_completions_is_not_valid_either(tmp_path):
+    (file := tmp_path / "mine.jsonl").write_text("\n".join(map(json.dumps, [*WRITES, completion(2, "read", 1)])))
+    assert run_check([str(file), "--report", "--out", str(tmp_path / "results")]) == UNKNOWN
+    (folder,) = (tmp_path / "results").glob("*/*Z-mine")
+    assert run_check([str(folder)]) == UNKNOWN
+
+
+@pytest.mark.parametrize("releaser, verdict", [(0, None), (1, "invalid")])
+def test_model_that_reads_the_process_is_still_checked_online(releaser, verdict):
+    class Lock(Model):
+        name, functions, init = "lock", frozenset({"acquire", "release", "idle"}), "free"
+
+        def step(self, state, op):
+            if op.f == "idle":
+                return state
+            if op.f == "acquire":
+                return op.process if state == "free" else None
+            return "free" if state == op.process else None
+
+    checker = Checker(Lock())
+    for process, f in ((2, "idle"), (0, "acquire"), (0, "release"), (0, "acquire"), (releaser, "release")):
+        checker.feed({"process": process, "type": "invoke", "f": f})
+        found = checker.feed({"process": process, "type": "ok", "f": f})
+    assert (found and found.verdict) == verdict

@@ -52,3 +52,10 @@ def test_removed_table_takes_no_other_comment_with_it(kept):
 def test_any_text_survives():
     text = 'a\x7f\x1b\x00"\\\n\N{EM DASH}'
     assert tomllib.loads(append_table("", "t", {"a": text, "b": [text]})) == {"t": [{"a": text, "b": [text]}]}
+
+
+def test_comment_after_a_nested_table_stays():
+    text = "[[t]]\n[[t.rates]]\nruns = 1\n\n# about the next\n[[t]]\na = 2\n"
+    edited = edit_tables(text, "t", [{"rates": [{"runs": 2}]}, {}])
+    assert "# about the next\n[[t]]" in edited
+    assert tomllib.loads(edited)["t"] == [{"rates": [{"runs": 2}]}, {"a": 2}]
