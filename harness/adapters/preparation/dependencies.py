@@ -35,12 +35,12 @@ SCRIPT_BLOCK = re.compile(r"(?m)^# /// script$\s(?P<content>(?:^#(?:| .*)$\s)+)^
 PROJECT_ROOT = Path(__file__).resolve().parents[3]
 LOCKS_FOLDER = PROJECT_ROOT / "requirements" / "protocols"
 LOCK_BY_LIBRARY = {
-    **PROTOCOL_BY_LIBRARY,
-    "pymysql>=1.1": "mariadb",
-    "nats-py>=2.9": "nats",
-    "pysyncobj>=0.3.17": "pysyncobj",
-    "aiormq>=7": "rabbitmq",
-    "kazoo>=2.11": "zookeeper",
+    **{library: f"{protocol}.lock" for library, protocol in PROTOCOL_BY_LIBRARY.items()},
+    "pymysql>=1.1": "mariadb.lock",
+    "nats-py>=2.9": "nats.lock",
+    "pysyncobj>=0.3.17": "pysyncobj.lock",
+    "aiormq>=7": "rabbitmq.lock",
+    "kazoo>=2.11": "zookeeper.lock",
 }
 LOCKED_VERSION = re.compile(r"(?m)^(\w\S*==.*) \\$")
 
@@ -89,7 +89,7 @@ def install_libraries(dependencies: list[str], needed_by: str, print_message: Lo
         return ""
     if installed := find_installed_libraries(dependencies):
         return str(installed[0].locate_file(""))
-    locks = [LOCKS_FOLDER / f"{LOCK_BY_LIBRARY[each]}.lock" for each in dependencies if each in LOCK_BY_LIBRARY]
+    locks = [LOCKS_FOLDER / LOCK_BY_LIBRARY[each] for each in dependencies if each in LOCK_BY_LIBRARY]
     pins = [pin for lock in locks for pin in LOCKED_VERSION.findall(lock.read_text(encoding="utf-8"))]
     # Requirements can depend on the patch release: redis needs async-timeout only before Python 3.11.3.
     cache_key = f"{sys.version_info[:3]} {sorted([*dependencies, *pins])}"

@@ -10,7 +10,7 @@ from tests.support.source_tree import ROOT
 @pytest.mark.parametrize("file", sorted((ROOT / "harness/adapters/stores").glob("*.py")), ids=lambda file: file.stem)
 def test_libraries_are_locked(file):
     for library in parse_dependencies(file.read_text(), file.name):
-        assert (LOCKS_FOLDER / f"{LOCK_BY_LIBRARY[library]}.in").read_text().strip() == library
+        assert (LOCKS_FOLDER / LOCK_BY_LIBRARY[library]).with_suffix(".in").read_text().strip() == library
 
 
 @pytest.mark.parametrize("version, prefix", [("3.5.30", "ETCD_EXPERIMENTAL_"), ("3.7.5", "ETCD_")])
