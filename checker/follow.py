@@ -36,6 +36,7 @@ from .models.catalog import find_models_supporting_functions, infer_model_name, 
 from .models.operation_name_aliases import normalize_function_name
 from .questions import InputError
 from .streaming import Checker
+from .text_decoding import is_utf8
 from .untested_history import NOTHING_TESTED
 from .value_interning import MAX_NESTING, TOO_DEEP, enforce_nesting_limit
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
@@ -428,6 +429,8 @@ class _GrowingFile:
 
         An unfinished last line is kept in `partial_line` until more bytes arrive.
         """
+        if not self._last_bytes_read and not is_utf8(block[:4]):
+            raise HistoryError("--follow reads only UTF-8: write the file in that encoding, or omit --follow")
         self._last_bytes_read = (self._last_bytes_read + block)[-_COMPARED_BYTES:]
         if len(self.partial_line) + len(block.partition(b"\n")[0]) > input_limits.MAX_LINE_BYTES:
             raise input_limits.make_line_too_long_error(self.line_count + 1)

@@ -146,7 +146,8 @@ def _decode_history(data: bytes, *, allow_torn_tail: bool = False) -> str:
         if allow_torn_tail and error.is_truncated:
             return error.text
         raise HistoryError(
-            f"not text: byte {error.byte:#04x} is not {error.encoding}, expected a text file in UTF-8 or UTF-16",
+            f"not text: byte {error.byte:#04x} is not {error.encoding}, expected a text file in UTF-8 or UTF-16"
+            '; in a spreadsheet, save it as "CSV UTF-8"',
             error.line,
         ) from None
 

@@ -116,7 +116,7 @@ def parse_duration_seconds(text: str, option: str) -> float:
         seconds: float = durationpy.from_str(re.sub(r"\s+(?=[a-z])", "", text.strip())).total_seconds()
         if seconds > 0:
             return seconds
-    raise UsageError(f"{option} must be like 90s, 10m or 6h, not {text!r}")
+    raise UsageError(f"{option} must be like 90s, 10m or 1h30m, not {text!r}")
 
 
 def read_campaign(path: Path) -> Campaign:

@@ -87,7 +87,8 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure | None]) ->
         text = append_table(text, "failure", _select_stated_fields(added))
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_atomically(path, text)
+        has_crlf = path.exists() and b"\r\n" in path.read_bytes()
+        write_atomically(path, text.replace("\n", "\r\n") if has_crlf else text)
     except OSError as error:
         raise UsageError(f"cannot write the list of known failures {path}: {error.strerror}") from error
 

@@ -56,6 +56,7 @@ class Marker:
         known, forms = list(self.entries.values()), {each.failure.signature for each in group.sightings}
         sightings = [replace(each, failure=each.find_marked_failure(known)) for each in group.sightings]
         group = replace(group, sightings=sightings)
+        earlier_positions = set(self.entries)
         withdrawn = self._withdraw_opposite_marks(group, status)
         sightings_by_entry: dict[tuple[int | None, bool], list[TargetSighting]] = {}
         for sighting in group.sightings:
@@ -64,8 +65,10 @@ class Marker:
         for (position, _), sightings in sightings_by_entry.items():
             if position is None:
                 entry = _make_entry(group, sightings, status, withdrawn)
-                self._store(self._next_position, self._spare_other_sizes(entry, sightings, withdrawn))
-                self._next_position += 1
+                # An entry that changes its status keeps its place in the file, and with it the user's comments.
+                place = min(earlier_positions - self.entries.keys(), default=self._next_position)
+                self._store(place, self._spare_other_sizes(entry, sightings, withdrawn))
+                self._next_position = max(self._next_position, place + 1)
                 continue
             entry = self.entries[position]
             if is_named:

@@ -123,6 +123,8 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     if load_error and settings.model is None and len(present) > 1 and not present <= WORKLOADS.keys():
         missing = escape_single_line(", ".join(sorted(present - WORKLOADS.keys())))
         raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
+    if load_error:
+        print_notice(escape_single_line(load_error))
     workloads = [name for name in WORKLOADS if name in present and settings.model in {None, WORKLOADS[name].model}]
     return [HistoryToCheck(history, workload) for workload in workloads] or [HistoryToCheck(history, None)]
 

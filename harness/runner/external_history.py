@@ -100,6 +100,7 @@ def write_report_for_imported_history(
             "reasons": [reason],
             "findings": [Finding(outcome, check, verdict.rule, promise=guarantee, evidence=evidence)],
             "explanation": verdict.explanation,
+            "caveats": verdict.warnings,
             "workload": [verdict.model],
             "plan": {"workloads": [verdict.model]},
             "operations": {

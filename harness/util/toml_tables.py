@@ -36,12 +36,13 @@ def edit_tables(text: str, name: str, changes: Sequence[Mapping[str, Any] | None
         if changed is None:
             between += _pop_trailing_lines(table).lstrip("\n")
             continue
-        table.trivia.indent, between = between + table.trivia.indent, _pop_trailing_lines(table)
+        before, between = between, _pop_trailing_lines(table)
         for key, value in changed.items():
             if value is not None:
                 table[key] = _make_inline(value)
             elif key in table:
                 del table[key]
+        table.trivia.indent = before + table.trivia.indent  # It would otherwise indent the new keys.
     for index in reversed([index for index, changed in enumerate(changes) if changed is None]):
         del tables[index]
     if not tables:  # It would be written as an empty array, which no table may follow.

@@ -39,7 +39,7 @@ def read_sheets(data: bytes) -> dict[str, list[TableRow]]:
             with zipfile.ZipFile(io.BytesIO(data)) as archive:
                 _enforce_archive_size_limit(archive)
                 if _XLSX_WORKBOOK in archive.namelist() and _XLSX_NAMESPACE in archive.read(_XLSX_WORKBOOK):
-                    return _read_with_openpyxl(data)
+                    return _read_with_openpyxl(data, has_formulas=_has_formulas(archive))
         return _read_with_calamine(data)
     except (HistoryError, OutOfBudgetError, MemoryError, ImportError):
         raise
@@ -50,7 +50,11 @@ def read_sheets(data: bytes) -> dict[str, list[TableRow]]:
         raise HistoryError(problem) from None
 
 
-def _read_with_openpyxl(data: bytes) -> dict[str, list[TableRow]]:
+def _has_formulas(archive: zipfile.ZipFile) -> bool:
+    return any(b"</f>" in archive.read(name) for name in archive.namelist() if name.startswith("xl/worksheets/"))
+
+
+def _read_with_openpyxl(data: bytes, *, has_formulas: bool) -> dict[str, list[TableRow]]:
     with input_limits.exempt_from_memory_budget():
         import openpyxl
 
@@ -58,7 +62,24 @@ def _read_with_openpyxl(data: bytes) -> dict[str, list[TableRow]]:
         warnings.catch_warnings(action="ignore"),  # They concern styles and other parts that hold no data.
         closing(openpyxl.load_workbook(io.BytesIO(data), read_only=True, data_only=True, keep_links=False)) as workbook,
     ):
+        if has_formulas:
+            with closing(openpyxl.load_workbook(io.BytesIO(data), read_only=True, keep_links=False)) as formulas:
+                for sheets in zip(formulas.worksheets, workbook.worksheets, strict=True):
+                    _require_results(*sheets)
         return {sheet.title: _collect_rows(_iter_openpyxl_rows(sheet)) for sheet in workbook.worksheets}
+
+
+def _require_results(formulas: Any, results: Any) -> None:
+    """A program that writes formulas does not calculate them. They would read as nil."""
+    formulas.reset_dimensions()
+    results.reset_dimensions()
+    for rows in input_limits.iter_with_budget_checks(zip(formulas.iter_rows(), results.iter_rows(), strict=True)):
+        for formula, result in zip(*rows, strict=True):
+            if formula.data_type == "f" and result.value is None and result.data_type == "n":  # "" has another type.
+                raise HistoryError(
+                    f"the formula in {formula.coordinate} of the sheet {formulas.title!r} has no result: open the file"
+                    " in a spreadsheet program, and save it"
+                )
 
 
 def _iter_openpyxl_rows(sheet: Any) -> Iterator[list[Any]]:

@@ -26,6 +26,7 @@ IMPORTS = {
     "Doubt": "OutcomeUnknown",
     "ask": "http_request",
     "checker": "splitbrain.checker",
+    "raftnode.client": "splitbrain.raftnode.client",
     "splitbrain.harness.systems": "splitbrain.stores",
 }
 WORKLOAD_KEYWORDS = {
@@ -48,13 +49,10 @@ def describe_former_members(adapter: object) -> list[str]:
 
 def advise_on_former_name(error: Exception) -> str:
     """Returns what to add to an error of loading a user's file, or "". Python has the name only in its message."""
-    match = re.search(r"'([\w.]+)'", str(error))
-    name = match[1] if match else ""
-    is_ours = isinstance(error, ImportError) and (error.name or "").partition(".")[0] in {
-        "splitbrain",
-        "raftnode",
-        "checker",
-    }
+    quoted = re.findall(r"'([\w.]+)'", str(error)) or [""]
+    name = quoted[-1] if isinstance(error, AttributeError) else quoted[0]
+    module = error.name if isinstance(error, ImportError) else quoted[0] if isinstance(error, AttributeError) else ""
+    is_ours = (module or "").partition(".")[0] in {"splitbrain", "raftnode", "checker"}
     names = IMPORTS if is_ours else WORKLOAD_KEYWORDS if isinstance(error, TypeError) else {}
     if name in names:
         return f"; rename {name} to {names[name]}"

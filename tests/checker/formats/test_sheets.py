@@ -392,3 +392,22 @@ def test_check_is_rejected_if_the_verdict_depends_on_an_unknown_column(tmp_path:
     assert check_file(path, "register").verdict == "invalid"
     path.write_text(REGISTERS.format("name").replace("r1,,1", "r1,,7"))  # No operation wrote 7.
     assert check_file(path, "register").verdict == "invalid"
+
+
+@pytest.mark.parametrize(
+    "stored, result", [(None, "refused"), ("><f>1</f><v>1</v>", 1), (' t="str"><f>1</f><v></v>', None)]
+)
+def test_formula_needs_its_result(stored, result):
+    workbook, saved, edited = openpyxl.Workbook(), io.BytesIO(), io.BytesIO()
+    for row in (["process", "f", "result", "start", "end"], [0, "read", "=1", 1, 2]):
+        workbook.active.append(row)
+    workbook.save(saved)
+    with zipfile.ZipFile(saved) as source, zipfile.ZipFile(edited, "w") as target:
+        for name in source.namelist():
+            text = source.read(name).decode()
+            target.writestr(name, re.sub(r"><f>1</f>.*?(?=</c>)", stored, text) if stored else text)
+    if stored is None:
+        with pytest.raises(HistoryError, match=r"the formula in C2 .* has no result"):
+            load_from_bytes(edited.getvalue())
+    else:
+        assert [op.result for op in load_from_bytes(edited.getvalue())] == [result]

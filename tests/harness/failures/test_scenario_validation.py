@@ -131,7 +131,7 @@ def test_invalid_value_is_reported_with_its_path_and_the_expected_values(scenari
     assert message in str(raised.value)
 
 
-@pytest.mark.parametrize("command", [["replay"], ["shrink"], ["export", "--local"]])
+@pytest.mark.parametrize("command", [["replay"], ["shrink"], ["export", "--cluster", "local"]])
 @pytest.mark.parametrize("scenario", [INVALID_SCENARIOS[0][0], INVALID_SCENARIOS[9][0], INVALID_SCENARIOS[17][0]])
 def test_every_command_rejects_an_invalid_scenario_without_a_traceback(
     command: list[str], scenario: Scenario, tmp_path: Path, capsys: pytest.CaptureFixture[str]

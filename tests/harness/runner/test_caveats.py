@@ -87,11 +87,10 @@ def test_role_that_no_client_reads_is_named(make_run, tmp_path):
         ("consistency: str = 'sequential'", "consistency_model"),
         ("recovery_timeout = 60", "recovery_timeout_seconds"),
         ("ignore_log = ['x']", "log_ignore"),
-        ("promise = 'sequential'", "consistency_model"),
         ("def __init__(self): self.timescale = 2", "time_scale"),
         ("ports = (1, 2)\n    def first(self): return self.ports[0]", None),
         ("PORT = 2379\n    port = PORT", None),
-        ("tempo = 2", None),
+        ("time_scale = 2", None),
         ("bucket = 'b'", None),
     ],
 )

@@ -39,6 +39,7 @@ def test_members_may_only_read_a_set():
         ("from splitbrain.systems import Doubt", "rename Doubt to OutcomeUnknown"),
         ("from splitbrain.harness.systems.etcd import Etcd", "to splitbrain.stores"),
         ("from splitbrain.harness.engine import loop", "public-names.toml"),
+        ("import splitbrain.systems as s; s.Differs", "rename Differs to CasMismatch"),
         ("import no_such_library", "name its package"),
     ],
 )
