@@ -4,20 +4,34 @@ import re
 from functools import cache
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.commands import repeat
 from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.run_output import exit_status_for_runs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.evidence import has_failure
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
+from splitbrain.harness.diagnosis.gaps import Gap
+from splitbrain.harness.diagnosis.presence import SoughtFailure
 from splitbrain.harness.diagnosis.signatures import select_failures
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures import replay
+from splitbrain.harness.failures.same_failure import judge_repeat
+from splitbrain.harness.failures.shrink.real import _RealShrinker
+from splitbrain.harness.failures.sim_to_real import TranslatedSchedule
+from splitbrain.harness.reports.causes.experiment import Trial
 from splitbrain.harness.runner.classification import list_sightings
+from splitbrain.harness.simenv.environment_parameters import Conditions
 from tests.support.harness import corpus
 from tests.support.harness.fake_campaign import FakeRunner, run_fake_campaign
 from tests.support.harness.scripted_comparison import compare_results
@@ -44,6 +58,50 @@ def recorded(tmp_path_factory):
 def test_recorded_run_gets_the_expected_verdict(recorded, name):
     if mistake := find_mistake(CASES[name], recorded(name)):
         pytest.fail(mistake, pytrace=False)
+
+
+def ask_callers(run, signature, folder, monkeypatch):
+    """Returns, for each part that looks for a failure, whether it takes the run to show that the failure is absent."""
+    failure, scenario = Failure(signature), Scenario(Plan(), Conditions(), (), signature=signature)
+    monkeypatch.setattr(repeat, "_run_in_subprocess", lambda _: run)
+    claim = repeat._try_claim(repeat.Claim("", "--time 1", (signature,)), [], range(1), is_first_claim=False)
+    replays = replay.compute_replay_statistics("local", scenario, [run], TranslatedSchedule((), (), ()))
+    shrinker = Mock(_failure=failure, _control=Trial(), _accepted=[])
+    _RealShrinker._judge_run(shrinker, scenario, run)
+    (night,) = run_night(folder, [run]).combinations
+    return {
+        "bisect": BisectedFailure(failure).is_checked_by(run),
+        "experiment": has_failure([signature], run.observation.without_unexplained()) is False,
+        "night": night.count_able(SoughtFailure((failure,))) == 1,
+        "repeat": claim.status == repeat.ClaimStatus.NOT_SEEN,
+        "replay": replays.times - replays.same - replays.untested == 1,
+        "shrink": shrinker._control.runs == 1,
+    }
+
+
+UNTESTED = {
+    "assertion-after-error.disk-no-space-one.local": Gap.UNEXPLAINED,
+    "assertion-after-logged-error.disk-no-space-one.local": Gap.UNEXPLAINED,
+    "exit-then-outage.none.local": Gap.MISSED_REQUIREMENT,
+    "hang-after-port.kill-all.local": Gap.MISSED_REQUIREMENT,
+    "hang-after-port.kill-n2.local": Gap.MISSED_REQUIREMENT,
+    "hang-before-port.kill-all.local": Gap.MISSED_REQUIREMENT,
+    "hang-before-port.kill-n2.docker": Gap.MISSED_REQUIREMENT,
+    "malformed.none.local": Gap.UNEXPLAINED,
+    "no-new-leader.partition-isolate-leader.docker": Gap.MISSED_REQUIREMENT,
+    "read-only-leader.kill-leader.local": Gap.MISSED_REQUIREMENT,
+    "segfault-at-first-start.none.local": Gap.NO_LOAD,
+    "unrelated-exit-on-clock.clock-jump-one.local": Gap.UNEXPLAINED,
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_callers_agree_on_whether_a_run_shows_that_a_failure_is_absent(recorded, tmp_path, monkeypatch, name):
+    run, signature = recorded(name), "dirty-read"  # No recorded run has it.
+    answers = ask_callers(run, signature, tmp_path, monkeypatch)
+    assert answers == dict.fromkeys(answers, name not in UNTESTED)
+    assert judge_repeat(Failure(signature), run).gap == UNTESTED.get(name)
+    assert replay._shows_no_failure(run) == (name in CORRECT), "the pytest fixture looks for any failure"
 
 
 @pytest.mark.thorough

@@ -31,7 +31,10 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
 )
 from splitbrain.harness.config.spec import parse_seed_range
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
+from splitbrain.harness.diagnosis.presence import SoughtFailure, judge_presence
+from splitbrain.harness.failures.same_failure import collect_evidence
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -242,12 +245,13 @@ def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
 def _try_claim(claim: Claim, options: list[str], seeds: range, *, is_first_claim: bool) -> ClaimResult:
     """Tries to reproduce an anomaly from a published report, by running one seed after another until it occurs.
 
-    The result says whether the anomaly was "seen" or "not seen". It says "not tried" if no run reached a verdict.
+    The result says whether the anomaly was "seen" or "not seen". It says "not tried" if no run could have shown it.
 
     Raises `ClusterError` if the store does not start in the very first run, because all other runs would probably fail
     too. A later failure to start may be temporary, so the next seed is tried.
     """
     result = ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, command=shlex.join([PROGRAM, "run", *options]))
+    sought = SoughtFailure(tuple(map(Failure, claim.confirming_rules)))
     with open_series() as series:
         for run in series.run_each(seeds, lambda seed: _run_in_subprocess([*options, f"--seed={seed}"])):
             has_store_started = run.outcome != Outcome.INFRASTRUCTURE or any(run.operations.values())
@@ -261,7 +265,7 @@ def _try_claim(claim: Claim, options: list[str], seeds: range, *, is_first_claim
             if any(finding.rule in claim.confirming_rules for finding in (*run.findings, *run.symptoms)):
                 result.status, result.run, result.command = ClaimStatus.SEEN, run.run, run.command
                 break
-            if run.outcome in {Outcome.PASS, Outcome.VIOLATION}:
+            if judge_presence(sought, collect_evidence(run)).lacks_own_form:
                 result.status = ClaimStatus.NOT_SEEN
             if run.outcome != Outcome.PASS:
                 rules = sorted(

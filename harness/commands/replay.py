@@ -235,6 +235,8 @@ def _summarize_attempts(recurrence: Recurrence) -> str:
         return f"the failure may have come back ({name} then, {seen} now): {effort}"
     if statistics.same:
         return f"the same failure came back ({name}): {effort}"
+    if statistics.untested == statistics.times:
+        return f"no run has tested the failure ({name}), so it may still be there: {effort}"
     if statistics.another:
         return f"the failure did not come back ({name}), but another one occurred: {effort}"
     return (
@@ -273,6 +275,8 @@ def _format_recurrence(statistics: ReplayStatistics) -> str:
     if inconclusive := [record for record in statistics.runs if record.outcome == Outcome.INCONCLUSIVE]:
         other_runs += f" ({len(inconclusive)} of them inconclusive: {inconclusive[0].reasons[0]})"
     details = [f"{other_runs}; {statistics.could_not_run} could not run"]
+    if statistics.untested:
+        details.append(f"{format_count(statistics.untested, 'run')} without the failure may not have tested it")
     if seen := Counter(name for run in statistics.runs for name in compute_violation_signatures(run.findings)):
         details.append(", ".join(f"{signature} in {count}" for signature, count in seen.items()))
     return "\n    ".join([headline, *details])

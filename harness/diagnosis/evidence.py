@@ -22,8 +22,9 @@ import msgspec
 
 from splitbrain.checker.ordered.anomalies import REVISION_WENT_BACK
 from splitbrain.harness.diagnosis.conditions import ANY_FAULT, KILL, POWER, Condition, ConditionKind, ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure, Match, find_group_signature, match_failure, needs_conditions
+from splitbrain.harness.diagnosis.failure import Failure, find_group_signature, needs_conditions
 from splitbrain.harness.diagnosis.observation import Observation
+from splitbrain.harness.diagnosis.presence import Presence, RunEvidence, SoughtFailure, judge_presence
 from splitbrain.harness.diagnosis.signatures import parse_signature
 from splitbrain.harness.util.text import format_count
 
@@ -211,15 +212,10 @@ def _merge(conditions: frozenset[Condition], group: Collection[Condition], eithe
 
 
 def _select_runs_with_verdict(signatures: Collection[str], observations: Iterable[Observation]) -> Iterator[_Run]:
-    """A run that has other failures still counts, unless one of them may be this failure in another form."""
+    sought = SoughtFailure(tuple(Failure(signature, is_unexplained=True) for signature in signatures))
     for observation in observations:
-        matches = [
-            (sighting, match_failure(Failure(signature), sighting.failure))
-            for sighting in observation.sightings
-            for signature in signatures
-        ]
-        own = [sighting for sighting, match in matches if match is Match.SAME and not sighting.is_symptom]
-        if own:
+        answer = judge_presence(sought, RunEvidence.of_observation(observation))
+        if own := answer.sightings:
             conditions = frozenset.intersection(*(sighting.failure.conditions.expand() for sighting in own))
             suspects = frozenset.union(*(sighting.suspects.expand() for sighting in own))
             # In `revision-went-back/read`, the detail stands for all kinds of read.
@@ -235,7 +231,7 @@ def _select_runs_with_verdict(signatures: Collection[str], observations: Iterabl
                 details=details,
                 is_unexplained=all(sighting.failure.is_unexplained for sighting in own),
             )
-        elif observation.is_complete and all(match is Match.DIFFERENT for _, match in matches):
+        elif answer.presence is Presence.ABSENT:
             conditions = observation.conditions.expand()
             yield _Run(observation.run, conditions, frozenset(), has_failed=False, experiment=observation.experiment)
 

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
+from splitbrain.harness.diagnosis.gaps import Gap
+from splitbrain.harness.outcome import Check
 
 
 class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -17,6 +19,8 @@ class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
     failure: Failure  # with every condition that the run had until then, so its causes are among them
     suspects: ConditionSet = ConditionSet()  # those that were close to it: a guess at what to vary first
     is_symptom: bool = False
+    check: Check | None = None  # that found it, if known
+    crash_point: str = ""  # of the most suspect fault, if it has one
 
 
 class Standstill(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -31,14 +35,15 @@ class Observation(msgspec.Struct, frozen=True, omit_defaults=True):
     run: str  # the name of its folder
     conditions: ConditionSet  # of the whole run; its settings include defaults and varied ones
     sightings: tuple[Sighting, ...] = ()
-    # False if the run ended early or was not checked to its end. It is then no evidence that a failure stays away.
-    is_complete: bool = True
+    is_complete: bool = True  # False if it has any gap
     # The name of the failed run, if this run is a trial of the experiment on it. Trials repeat a few faults many times,
     # so they are compared only with each other.
     experiment: str = ""
     avoided: ConditionSet = ConditionSet()  # by the search, on purpose
     standstill: Standstill | None = None
     has_stopped_early: bool = False  # at its first anomaly
+    gaps: tuple[Gap, ...] = ()  # An incomplete run that names none counts as cut short.
+    crash_points: tuple[str, ...] = ()  # at which a node was crashed
 
     def without_unexplained(self) -> Observation:
         return replace(self, sightings=tuple(each for each in self.sightings if not each.failure.is_unexplained))

@@ -19,10 +19,10 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
-from splitbrain.harness.diagnosis.failure import Failure, Match, identify_primary
+from splitbrain.harness.diagnosis.failure import Failure, identify_primary
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, record_failure
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
-from splitbrain.harness.failures.same_failure import match_run
+from splitbrain.harness.failures.same_failure import judge_findings
 from splitbrain.harness.failures.shrink.metrics import FailureRate
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import (
@@ -174,7 +174,7 @@ def _reproduce_failure(scenario: Scenario, failure: Failure) -> SimulatedRun | N
         run = simulate(scenario)
     except Exception:  # noqa: BLE001 - The cluster may never elect a leader, or a buggy node may raise any exception.
         return None
-    return None if match_run(failure, run.analysis.findings, run.analysis.symptoms) is Match.DIFFERENT else run
+    return run if judge_findings(failure, run.analysis.findings, run.analysis.symptoms).is_same_or_related else None
 
 
 def _describe_fault_timings(original_faults: Sequence[Fault], exported_faults: Sequence[Fault]) -> Iterator[str]:

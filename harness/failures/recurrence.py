@@ -20,8 +20,8 @@ from msgspec.structs import replace
 from splitbrain.checker import rules
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
-from splitbrain.harness.diagnosis.failure import Match
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.presence import Presence
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.episode_names import name_holds
@@ -31,7 +31,7 @@ from splitbrain.harness.failures.incident_load import focus_load_on_incident, in
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     compute_replay_statistics,
-    match_replay,
+    judge_replay,
     prepare_real_replay,
 )
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
@@ -187,8 +187,8 @@ def replay_until_failure_recurs(
         stops = all(result.outcome != Outcome.VIOLATION for result in series.results)
         scenario = replace_scenario_fields(scenario, stop_at_violation=stops)
         result = run_scenario(scenario, progress, argv, command, report="unless-pass")
-        match, rounds = match_replay(recorded, result), _count_effective_rounds(Path(result.run))
-        attempts.append(Attempt(faults, rounds, same=match is not Match.DIFFERENT, possible=match is Match.POSSIBLE))
+        answer, rounds = judge_replay(recorded, result), _count_effective_rounds(Path(result.run))
+        attempts.append(Attempt(faults, rounds, answer.is_same_or_related, answer.presence is Presence.RELATED))
         return result
 
     with open_series(budget_seconds, keep_interrupted=True, start_seconds=start_seconds) as series:

@@ -4,7 +4,7 @@ A replay in the simulator is exact, and must end in the same failure. If the bui
 unchanged, it must also produce the same trace.
 
 A replay on a real cluster is only approximate, so it is repeated several times. The same bug may cause a different
-symptom there. `same_failure.py` decides which symptoms count as the same failure.
+symptom there. `harness/diagnosis/presence.py` decides which symptoms count as the same failure.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from splitbrain.harness.analysis.pass_criteria import STORED_PLACES_CRITERION
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS
-from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import FailedCheck
+from splitbrain.harness.diagnosis.presence import Answer, Presence
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, unroll_rounds
@@ -36,7 +37,7 @@ from splitbrain.harness.failures.replay_scenario_loader import (
 from splitbrain.harness.failures.same_failure import (
     find_expected_failure,
     has_repeat,
-    match_run,
+    judge_repeat,
 )
 from splitbrain.harness.failures.shrink.passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import (
@@ -115,6 +116,7 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
         left_out: Messages about simulated faults that real nodes cannot run.
         signature: That of the expected failure, if the scenario records it.
         possible: The number of runs among `same` whose failure is only possibly the same.
+        untested: The number of runs among `another` and `passed` that do not show that the failure is absent.
     """
 
     cluster: str
@@ -131,6 +133,7 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     signature: str = ""
     possible: int = 0
+    untested: int = 0
 
     @property
     def interrupted(self) -> bool:
@@ -222,8 +225,8 @@ def replay_on_real_cluster(
     return compute_replay_statistics(cluster, scenario, series.results, schedule)
 
 
-def match_replay(scenario: Scenario, result: RunResult) -> Match:
-    return match_run(find_expected_failure(scenario), result.findings, result.symptoms)
+def judge_replay(scenario: Scenario, result: RunResult) -> Answer:
+    return judge_repeat(find_expected_failure(scenario), result)
 
 
 def prepare_real_replay(
@@ -295,8 +298,8 @@ def compute_replay_statistics(
 ) -> ReplayStatistics:
     completed = [result for result in results if result.outcome != Outcome.INFRASTRUCTURE]
     failed = [result for result in completed if result.failure]
-    matches = Counter(match_replay(scenario, result) for result in failed)
-    reproduced_count = matches[Match.SAME] + matches[Match.POSSIBLE]
+    answers = Counter(judge_replay(scenario, result).presence for result in failed)
+    reproduced_count = answers[Presence.SAME] + answers[Presence.RELATED]
     return ReplayStatistics(
         cluster=cluster,
         expected=scenario.failure,
@@ -311,7 +314,8 @@ def compute_replay_statistics(
         left_out=schedule.left_out,
         runs=results,
         signature=scenario.signature,
-        possible=matches[Match.POSSIBLE],
+        possible=answers[Presence.RELATED],
+        untested=sum(judge_replay(scenario, result).presence is Presence.UNTESTED for result in completed),
     )
 
 
@@ -334,7 +338,7 @@ def assert_scenario_passes(
     - a run has a violation or an unexplained failure,
     - the runs do not fit into `seconds`,
     - no run held a thread at the scenario's places, or
-    - no run tested anything, because in each of them no operation succeeded or no fault took effect.
+    - no run tested anything, because each of them had a gap, or no fault took effect in it.
     """
     __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
     original = load_run_or_scenario_to_replay(folder, str(file)).scenario
@@ -350,7 +354,7 @@ def assert_scenario_passes(
             _raise_if_run_failed(result, f"run {number} of {times}")
             fault_steps = read_json_lines(Path(result.run, "faults.jsonl"))
             effects = [step for step in fault_steps if step["phase"] == FaultPhase.TOOK_EFFECT]
-            if result.operations.get("ok") and (effects or not scenario.faults):
+            if _shows_no_failure(result) and (effects or not scenario.faults):
                 has_tested_anything = True
             missed_points -= {step.get("evidence", {}).get("point") for step in effects}
             explanation = result.reasons[0]
@@ -366,6 +370,10 @@ def assert_scenario_passes(
         # The node never reached the system call at which the scenario crashes it. This is only a warning, because a bug
         # fix may have removed that call.
         warnings.warn(escape_for_terminal(f"{file.name}: {explanation} in any of {times} runs"), stacklevel=1)
+
+
+def _shows_no_failure(result: RunResult) -> bool:
+    return judge_repeat(None, result, needs_depth=False).presence is Presence.ABSENT
 
 
 def _raise_if_places_were_missed(results: list[RunResult]) -> None:

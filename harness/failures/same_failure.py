@@ -1,22 +1,20 @@
-"""Decides whether the failure of a run or scenario has come back in another run.
-
-It is *possibly* back if it is only a symptom there, or has a related form that proves at least as much: a loss for an
-undecided read, but not the reverse.
-"""
+"""Finds the failure that a run or scenario had, and asks `harness/diagnosis/presence.py` about it in another run."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_failure
-from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
+from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, Finding, find_primary_violation
+from splitbrain.harness.diagnosis.gaps import Gap, find_gaps
+from splitbrain.harness.diagnosis.presence import Answer, Presence, RunEvidence, SoughtFailure, judge_presence
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.stored_run import StoredRun
+from splitbrain.harness.runner.run_result import RunResult
 
 
 def find_violation_to_reproduce(stored: StoredRun) -> Finding | None:
@@ -40,7 +38,7 @@ def find_expected_failure(scenario: Scenario) -> Failure | None:
 
 def has_repeat(expected: Failure, findings: Sequence[Finding]) -> bool:
     """Either may be the special case: without faults, a stale read by a restarted node comes back as a follower's."""
-    return match_run(expected, findings) is Match.SAME or any(
+    return judge_findings(expected, findings).presence is Presence.SAME or any(
         match_failure(identify(finding), expected) is Match.SAME for finding in findings if finding.is_store_failure
     )
 
@@ -51,29 +49,21 @@ def has_headline(expected: Failure, findings: Sequence[Finding]) -> bool:
     return primary is not None and has_repeat(expected, [primary])
 
 
-def match_run(expected: Failure | None, findings: Sequence[Finding], symptoms: Sequence[Finding] = ()) -> Match:
-    """Returns SAME, POSSIBLE or DIFFERENT. Other failures do not matter. If none is expected, any counts."""
-    matches = set(_match_violations(expected, findings))
-    if Match.SAME in matches:
-        return Match.SAME
-    matches.update(_match_violations(expected, symptoms))
-    return Match.POSSIBLE if matches - {Match.DIFFERENT} else Match.DIFFERENT
+def judge_findings(expected: Failure | None, findings: Sequence[Finding], symptoms: Sequence[Finding] = ()) -> Answer:
+    """Is for callers that only ask whether the failure is there: the answer knows none of the run's gaps."""
+    sought = SoughtFailure((expected,) if expected else ())
+    return judge_presence(sought, RunEvidence.of_findings(findings, symptoms))
 
 
-def _match_violations(expected: Failure | None, findings: Sequence[Finding]) -> Iterator[Match]:
-    return (_match_violation(expected, each) if expected else Match.SAME for each in findings if each.is_store_failure)
+def judge_repeat(expected: Failure | None, result: RunResult, *, needs_depth: bool = True) -> Answer:
+    """If no failure is expected, any violation counts."""
+    return judge_presence(SoughtFailure((expected,) if expected else (), needs_depth), collect_evidence(result))
 
 
-def _match_violation(expected: Failure, violation: Finding) -> Match:
-    seen = identify(violation)
-    if expected.signature == violation.check != seen.signature:
-        return Match.POSSIBLE
-    match = match_failure(expected, seen)
-    alias = seen.varying_alias
-    if match is Match.SAME or (alias and match_failure(expected, Failure(alias)) is Match.SAME):
-        return Match.SAME
-    before, now = get_anomaly_type(expected.signature), get_anomaly_type(seen.signature)
-    proves_as_much = not now.is_undecided and (before.is_undecided or now.severity <= before.severity)
-    if (match is Match.POSSIBLE and proves_as_much) or {violation.check, now.name}.intersection(before.shows_as):
-        return Match.POSSIBLE
-    return Match.DIFFERENT
+def collect_evidence(result: RunResult) -> RunEvidence:
+    gaps = find_gaps(result.outcome, result.findings, result.operations.get("ok"))
+    if result.observation:  # Beside a violation, the findings need not tell these.
+        gaps |= {Gap.CUT_SHORT, Gap.UNCHECKED}.intersection(RunEvidence.of_observation(result.observation).gaps)
+    elif any(finding.check in NODE_FAILURE_CHECKS for finding in result.findings):
+        gaps.add(Gap.CUT_SHORT)
+    return RunEvidence.of_findings(result.findings, result.symptoms)._replace(gaps=gaps)

@@ -73,7 +73,7 @@ class TrialPlanner:
     def list_observations(self) -> list[Observation]:
         """Marks the passes that prove nothing as incomplete."""
         return [
-            run.observation if self.is_comparable(run) else replace(run.observation, is_complete=False)
+            run.observation if self.is_comparable(run) else replace(run.observation, is_complete=False, gaps=())
             for run in self.runs
         ]
 

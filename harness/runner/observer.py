@@ -17,11 +17,12 @@ from splitbrain.harness.config.load_variation import list_optional_requests
 from splitbrain.harness.diagnosis.conditions import KILL, Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.gaps import Gap, find_gaps
 from splitbrain.harness.diagnosis.links import get_time_ns
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, select_failures, select_symptoms
 from splitbrain.harness.faults.step import RECORDING_DELAY_NS, FaultStep
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.outcome import Check
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.reports.causes.suspects import list_suspect_steps
 from splitbrain.harness.reports.run_loader import RunFiles
@@ -84,21 +85,35 @@ class _Observer:
             first = min(own_findings, key=get_time_ns)
             failure = replace(identify(first), conditions=self._select_conditions(first))
             suspects = ConditionSet.of(self._list_suspects(first) if signature in reported else ())
-            sightings.append(Sighting(failure, suspects, is_symptom=signature not in reported))
-        has_ended_early = (
-            log.ending.interrupted or log.ending.stopped_at_violation or log.nodes.abandoned or not log.ending.completed
-        )
-        is_checked = all(verdict.verdict != "unknown" for verdict in analysis.verdicts.values())
-        is_complete = analysis.outcome in {Outcome.PASS, Outcome.VIOLATION} and is_checked and not has_ended_early
+            is_symptom = signature not in reported
+            crash_point = "" if is_symptom else self._find_crash_point(first)
+            sightings.append(Sighting(failure, suspects, is_symptom, first.check, crash_point))
+        gaps = self._find_gaps()
         return Observation(
             self._folder.name,
             self._select_conditions(),
             tuple(sightings),
-            is_complete,
+            is_complete=not gaps,
             avoided=collect_avoided(log.plan),
             standstill=log.recovery.standstill,
             has_stopped_early=log.ending.stopped_at_violation,
+            gaps=tuple(sorted(gaps)),
+            crash_points=tuple(sorted({step.crash_point for step in self._steps if step.crash_point})),
         )
+
+    def _find_gaps(self) -> set[Gap]:
+        log, analysis, ending = self._log, self._analysis, self._log.ending
+        ok_count = sum(type_ == "ok" for *_, type_ in log.operations.completions)
+        gaps = find_gaps(analysis.outcome, analysis.findings, ok_count)
+        if ending.interrupted or ending.stopped_at_violation or log.nodes.abandoned or not ending.completed:
+            gaps.add(Gap.CUT_SHORT)
+        if any(verdict.verdict == "unknown" for verdict in analysis.verdicts.values()):
+            gaps.add(Gap.UNCHECKED)
+        return gaps
+
+    def _find_crash_point(self, finding: Finding) -> str:
+        suspects = list_suspect_steps(self._run, finding, self._steps)
+        return (suspects[0].crash_point or "") if suspects else ""
 
     def find_suspect_fault(self) -> SuspectFault | None:
         """Returns the fault that the report names first. An error in a log counts only without other violations."""

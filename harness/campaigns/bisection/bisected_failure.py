@@ -9,18 +9,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure, Match, identify, match_accepted, match_failure
-from splitbrain.harness.diagnosis.findings import NODE_FAILURE_CHECKS, STORE_CHECKS, Finding, sort_root_causes_first
+from splitbrain.harness.diagnosis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.diagnosis.links import Link, get_time_ns
-from splitbrain.harness.diagnosis.signatures import drop_offsets, parse_signature
+from splitbrain.harness.diagnosis.presence import SoughtFailure, judge_presence
+from splitbrain.harness.diagnosis.signatures import drop_offsets
 from splitbrain.harness.diagnosis.symptoms import is_stand_in
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.same_failure import find_expected_failure, match_run
-from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.failures.same_failure import (
+    collect_evidence,
+    find_expected_failure,
+    judge_findings,
+)
 from splitbrain.harness.runner.run_result import RunResult
-
-HARMLESS_CHECKS = frozenset({Check.GUARANTEE_HELD, Check.CONTROL})
 
 
 class BisectedFailure:
@@ -51,32 +55,21 @@ class BisectedFailure:
         return min((self._find_own_time_ns(run, each) for each in findings), default=None)
 
     def is_checked_by(self, run: RunResult) -> bool:
-        """Returns whether the run lacks the failure, and would have reported it."""
-        is_doubtful = self.failure.signature in map(self._sign, self._select_failures((*run.symptoms, *run.findings)))
-        # A revision that serves nothing cannot show a wrong response.
-        if run.operations.get("ok") == 0 or is_doubtful or any(map(self._may_hide, run.findings)):
-            return False
-        if run.outcome == Outcome.VIOLATION and run.observation:
-            return run.observation.is_complete
-        return not any(finding.check in NODE_FAILURE_CHECKS for finding in run.findings)
+        """Returns whether the run lacks the failure, and would have reported it. Other forms are weighed later."""
+        in_any_build = replace(self.failure, signature=drop_offsets(self.failure.signature))
+        sought = SoughtFailure((in_any_build,), needs_depth=False, has_special_cases=False)
+        return judge_presence(sought, collect_evidence(run)).lacks_own_form
 
     def list_related_forms(self, run: RunResult) -> list[str]:
         """The root causes come first."""
         findings = sort_root_causes_first(run.findings)
-        return [self._sign(each) for each in findings if match_run(self.failure, [each]) is not Match.DIFFERENT]
+        return [self._sign(each) for each in findings if judge_findings(self.failure, [each]).is_same_or_related]
 
     def _find_own_time_ns(self, run: RunResult, finding: Finding) -> int:
         """A stand-in may be another bug's, and long before the failure. A replay that was cut there would miss it."""
         further = (each for each in run.symptoms if is_stand_in(finding) and each.link == Link.SIGNATURE)
         own = (each for each in further if self._sign(each) == self._sign(finding))
         return min(map(get_time_ns, own), default=get_time_ns(finding))
-
-    def _may_hide(self, finding: Finding) -> bool:
-        if finding.check == Check.PASS_CRITERION:
-            return not finding.is_about_depth  # A short scenario can show its failure with little load and few faults.
-        if finding.check == Check.UNDECIDED:
-            return parse_signature(self.failure.signature).rule not in STORE_CHECKS
-        return not finding.is_violation and finding.check not in HARMLESS_CHECKS
 
     def _select_failures(self, findings: Iterable[Finding]) -> list[Finding]:
         return [

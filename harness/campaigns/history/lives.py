@@ -22,6 +22,7 @@ from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting
 from splitbrain.harness.diagnosis.conditions import Condition
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.diagnosis.presence import SoughtFailure
 
 FindMark = Callable[[TargetSighting], KnownFailure | None]
 
@@ -136,6 +137,7 @@ def _count_runs(nights: Sequence[CampaignSummary], matches: Sequence[_Match]) ->
     sightings = [each for match in matches for each in match.sightings]
     signatures = {each.failure.signature for each in sightings}
     common: frozenset[Condition] = frozenset.intersection(*(each.failure.conditions.expand() for each in sightings))
+    sought = SoughtFailure(tuple(map(Failure, sorted(signatures))), conditions=common)
     by_night: dict[int, list[_Match]] = {}
     for match in matches:
         by_night.setdefault(match.number, []).append(match)
@@ -152,7 +154,7 @@ def _count_runs(nights: Sequence[CampaignSummary], matches: Sequence[_Match]) ->
             counts[0] = [(own[0].group, 0)]
         for runs, seen in zip(combinations, counts, strict=True):
             failed = min(sum(count for _, count in seen), runs.count_failed(signatures)) if seen else 0
-            able = 0 if is_hidden else max(failed, runs.count_able(signatures, common))
+            able = 0 if is_hidden else max(failed, runs.count_able(sought))
             yield NightRuns(number, night, runs, failed, able, seen[0][0] if seen else None)
 
 

@@ -5,7 +5,9 @@ A *combination* is a cell under a name that stays the same from night to night, 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
+from functools import cached_property
 
 import msgspec
 from msgspec.structs import replace
@@ -15,23 +17,32 @@ from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.conditions import Condition, ConditionSet, omit_secret_settings
+from splitbrain.harness.diagnosis.conditions import ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
+from splitbrain.harness.diagnosis.gaps import Gap
+from splitbrain.harness.diagnosis.observation import Sighting
+from splitbrain.harness.diagnosis.presence import Presence, RunEvidence, SoughtFailure, judge_presence
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.text import format_count
 
 
 class HamperedRuns(msgspec.Struct, frozen=True):
-    """Judged runs that could not have shown every failure."""
+    """Judged runs that could not have shown every failure, or that alone could have shown one at a crash point."""
 
     signatures: tuple[str, ...]
     avoided: ConditionSet  # by the search
-    is_cut_short: bool
+    is_cut_short: bool  # or has any other gap
     count: int
+    crash_points: tuple[str, ...] = ()
+
+    @property
+    def evidence(self) -> RunEvidence:
+        sightings = tuple(Sighting(Failure(name)) for name in self.signatures)
+        return RunEvidence(sightings, [Gap.CUT_SHORT] * self.is_cut_short, self.avoided, self.crash_points)
 
 
-class CombinationRuns(msgspec.Struct, frozen=True):
+class CombinationRuns(msgspec.Struct, frozen=True, dict=True):
     """One night's runs of one combination on one build. A build that changes during the night gives two of these."""
 
     combination: str
@@ -56,11 +67,19 @@ class CombinationRuns(msgspec.Struct, frozen=True):
             if any(covers_signature(name, signature) for name in seen for signature in signatures)
         )
 
-    def count_able(self, signatures: set[str], conditions: frozenset[Condition]) -> int:
-        """Returns the number of judged runs that had this failure, or were not kept from it and its conditions."""
-        without = (each for each in self.hampered if signatures.isdisjoint(each.signatures))
-        kept = (each for each in without if each.is_cut_short or not conditions.isdisjoint(each.avoided))
-        return self.judged - sum(each.count for each in kept)
+    def count_able(self, sought: SoughtFailure) -> int:
+        """Returns the number of judged runs that had this failure, or have shown that it is absent."""
+        answers = ((judge_presence(sought, run).presence, count) for run, count in self._evidence)
+        return sum(count for presence, count in answers if presence in {Presence.SAME, Presence.ABSENT})
+
+    @cached_property
+    def _evidence(self) -> list[tuple[RunEvidence, int]]:
+        """Has the judged runs."""
+        others = Counter(dict([((), self.judged - self.failed), *self.failures]))
+        for each in self.hampered:
+            others[each.signatures] -= each.count
+        plain = (HamperedRuns(names, ConditionSet(), is_cut_short=False, count=n) for names, n in others.items() if n)
+        return [(each.evidence, each.count) for each in (*self.hampered, *plain)]
 
 
 class BrokenBuild(msgspec.Struct, frozen=True):

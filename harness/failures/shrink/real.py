@@ -21,8 +21,9 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.load_variation import describe_varied_load, list_enabled_requests, list_optional_requests
 from splitbrain.harness.diagnosis.anomalies import LAG
-from splitbrain.harness.diagnosis.failure import Match, identify
+from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.diagnosis.findings import find_primary_violation
+from splitbrain.harness.diagnosis.presence import Presence
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.driver.scenario import Scenario, record_failure, unroll_rounds
 from splitbrain.harness.failures.episode_names import name_faults, name_holds
@@ -36,7 +37,8 @@ from splitbrain.harness.failures.same_failure import (
     find_expected_failure,
     find_violation_to_reproduce,
     has_repeat,
-    match_run,
+    judge_findings,
+    judge_repeat,
 )
 from splitbrain.harness.failures.shrink import real_passes, step_passes
 from splitbrain.harness.failures.shrink.metrics import FailureRate, scenario_digest, scenario_size
@@ -193,7 +195,7 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
     with open_series() as series:
         for result in series.run_each(range(MAX_REPRODUCTION_ATTEMPTS), replay_once):
             primary = find_primary_violation(result.findings)
-            if primary and match_run(find_expected_failure(source.scenario), [primary]) is not Match.DIFFERENT:
+            if primary and judge_findings(find_expected_failure(source.scenario), [primary]).is_same_or_related:
                 return Path(result.run)
     if other := next((result for result in series.results if result.outcome == Outcome.VIOLATION), None):
         raise UsageError(
@@ -313,7 +315,7 @@ class _RealShrinker:
             folders.insert(0, self._best_run.folder)
         for folder in folders:
             primary = find_primary_violation(read_run(folder).findings)
-            if primary and match_run(self._failure, [primary]) is not Match.DIFFERENT:
+            if primary and judge_findings(self._failure, [primary]).is_same_or_related:
                 return folder
         return self._failed_runs[0]
 
@@ -453,13 +455,14 @@ class _RealShrinker:
 
     def _judge_run(self, scenario: Scenario, result: RunResult) -> bool:
         """Returns whether the run has the same failure. Adds a run without faults to the control."""
+        answer = judge_repeat(self._failure, result)
         if not scenario.faults:
             is_repeat = has_repeat(self._failure, result.findings)  # A related form may come from another bug.
-            if is_repeat or result.outcome == Outcome.PASS:
+            if is_repeat or answer.presence is Presence.ABSENT:
                 self._control = Trial(failed=self._control.failed + is_repeat, runs=self._control.runs + 1)
             if self._accepted and self.best.faults:
                 return is_repeat
-        return match_run(self._failure, result.findings, result.symptoms) is not Match.DIFFERENT
+        return answer.is_same_or_related
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:
         """Runs the scenario once, if there is enough time left.
@@ -526,6 +529,6 @@ class _RealShrinker:
     def _measure_contrast(self, name: str, faults: Episode) -> None:
         scenario = replace(real_passes.keep_faults(self.best, faults), operations=self.best.operations)
         has_failed = self._reproduces_violation(scenario, f"the same load {name}", 1.0)
-        if has_failed or self._series.results[-1].outcome == Outcome.PASS:
+        if has_failed or judge_repeat(self._failure, self._series.results[-1]).presence is Presence.ABSENT:
             trial = self._contrasts[name]
             self._contrasts[name] = replace(trial, failed=trial.failed + has_failed, runs=trial.runs + 1)

@@ -27,10 +27,10 @@ from typing import NamedTuple, Self, TypeVar
 import msgspec
 
 from splitbrain.checker.scheduling.machine_limits import count_available_cores
-from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, record_failure
 from splitbrain.harness.failures.failure_summary import simulate_and_record_events, simulate_and_summarize_failure
-from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
+from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, judge_findings
 from splitbrain.harness.failures.scenario_validation import explain_unsurvivable_faults
 from splitbrain.harness.failures.shrink import passes
 from splitbrain.harness.failures.shrink.acceptance import AcceptanceRule
@@ -202,7 +202,7 @@ def _repeat_recorded_failure(scenario: Scenario) -> Scenario:
     """Returns the scenario with the operations and the failure that a simulation of it has now."""
     run = simulate(scenario)
     repeated = build_replay_scenario(scenario, run.log, run.failure, run.analysis.findings)
-    if match_run(find_expected_failure(scenario), run.analysis.findings) is Match.DIFFERENT:
+    if not judge_findings(find_expected_failure(scenario), run.analysis.findings).is_same_or_related:
         raise UsageError(
             f"when it was repeated, the run ended as {repeated.signature or run.outcome},"
             f" not as {scenario.signature or scenario.failure or 'a violation'}: was it recorded with another revision?"

@@ -14,13 +14,14 @@ from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
-from splitbrain.harness.diagnosis.failure import Failure, Match, identify
+from splitbrain.harness.diagnosis.failure import Failure, identify
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
 from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.diagnosis.observation import Observation, Sighting
+from splitbrain.harness.diagnosis.presence import Presence
 from splitbrain.harness.driver.scenario import generate_scenario, record_failure
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
+from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, judge_findings
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.errors import UsageError
@@ -148,7 +149,7 @@ def test_shrunk_and_kept_scenario_of_an_earlier_release_recognizes_its_crash(tmp
     scenario = load_run_or_scenario_to_replay(tmp_path, str(tmp_path / "scenario.json")).scenario
     expected, crash = find_expected_failure(scenario), list_crashes(name)[0]
     assert has_headline(expected, [crash])
-    assert match_run(expected, [judge_crash("FATAL giving up\n", 1)]) is Match.DIFFERENT
+    assert not judge_findings(expected, [judge_crash("FATAL giving up\n", 1)]).is_same_or_related
     assert BisectedFailure(expected).find_time_ns(make_result_with_findings(Plan(), crash))
 
 
@@ -186,7 +187,7 @@ def test_mark_and_scenario_of_release_1_2_cover_what_they_covered(tmp_path, caps
         assert ("2 different crashes" in " ".join(capsys.readouterr().out.split())) == (finding is other)
     assert run_night(tmp_path, crash_in("load")) == ["new"]
     assert has_headline(Failure("exit/signal 11/in flush"), [first])
-    assert match_run(identify(first), [other]) is not Match.SAME
+    assert judge_findings(identify(first), [other]).presence is not Presence.SAME
 
 
 def test_new_mark_and_scenario_do_not_cover_what_release_1_2_called_the_same(tmp_path):

@@ -51,7 +51,7 @@ def test_each_claim_is_tried_until_it_is_reproduced(tmp_path: Path, splitbrain: 
     first, *others = json.loads(process.stdout)["claims"]
     assert first["result"] == "seen"
     assert (Path(first["run"]) / "run.json").exists()
-    assert [(claim["result"], claim["runs"]) for claim in others] == [("not seen", 2), ("not tried", 0)]
+    assert [(claim["result"], claim["runs"]) for claim in others] == [("not tried", 2), ("not tried", 0)]
     assert "read-safety" in others[0]["why"]
 
 

@@ -37,6 +37,7 @@ from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from tests.support.harness.black_box_run import write_black_box_run
+from tests.support.harness.fake_campaign import SHALLOW, make_result_with_findings
 from tests.support.harness.run_file_edits import write_jsonl
 
 # n1 holds one place every 100 ms from 1 s on, so place 10 is held during the write. The kill at 6 s exposes the loss.
@@ -183,7 +184,7 @@ def test_kept_scenario_does_not_pass_by_its_kill_alone(failed_run, monkeypatch, 
         evidence = {"holds": msgspec.to_builtins([RecordedHold(place, 0, 1) for place in held])}
         log.faults.steps.append(FaultProgress(HOLD.id, FaultPhase.STEP, SECOND, {}, evidence))
         (failed_run / "run.json").write_bytes(msgspec.json.encode({"floors": evaluate_pass_criteria(log)}))
-        result = make_run_result(scenario.plan, Outcome.INCONCLUSIVE, ["a reason"])
+        result = make_result_with_findings(scenario.plan, SHALLOW)
         return replace(result, run=str(failed_run), operations={"ok": 1})
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)

@@ -6,17 +6,20 @@ from msgspec.structs import replace
 
 from splitbrain.harness.commands.replay import _format_recurrence, _summarize_attempts
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.failure import Failure, Match
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
+from splitbrain.harness.diagnosis.presence import Presence
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay
 from splitbrain.harness.failures.recurrence import Recurrence
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
-from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, match_run
+from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline, judge_findings
+from splitbrain.harness.failures.sim_to_real import TranslatedSchedule
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.simenv.environment_parameters import Conditions
 from splitbrain.harness.util.progress import SilentProgress
+from tests.support.harness.fake_campaign import SHALLOW, make_result_with_findings
 
 INVALID_HISTORY = FailedCheck("history", "register")
 
@@ -26,41 +29,41 @@ def make_violation(signature, check="history"):
 
 
 @pytest.mark.parametrize(
-    "expected, found, symptom, match",
+    "expected, found, symptom, presence",
     [
-        ("lost-update", "lost-write/after-crash", "no-order", Match.SAME),
-        ("stale-or-lost", "lost-update", "no-order", Match.POSSIBLE),
-        ("stale-read", "lost-update", "stale-read", Match.POSSIBLE),
-        ("lost-update", "stale-read", "stale-or-lost", Match.DIFFERENT),
-        ("lost-update", "updates-diverged", "no-order", Match.DIFFERENT),
-        ("value-replaced-twice", "stale-read", "no-order", Match.DIFFERENT),
+        ("lost-update", "lost-write/after-crash", "no-order", Presence.SAME),
+        ("stale-or-lost", "lost-update", "no-order", Presence.RELATED),
+        ("stale-read", "lost-update", "stale-read", Presence.RELATED),
+        ("lost-update", "stale-read", "stale-or-lost", Presence.UNTESTED),
+        ("lost-update", "updates-diverged", "no-order", Presence.UNTESTED),
+        ("value-replaced-twice", "stale-read", "no-order", Presence.UNTESTED),
     ],
 )
-def test_failure_may_come_back_with_more_evidence_but_not_with_less(expected, found, symptom, match):
-    assert match_run(Failure(expected), [make_violation(found)], [make_violation(symptom)]) is match
+def test_failure_may_come_back_with_more_evidence_but_not_with_less(expected, found, symptom, presence):
+    assert judge_findings(Failure(expected), [make_violation(found)], [make_violation(symptom)]).presence is presence
 
 
 @pytest.mark.parametrize(
-    "recorded, found, match",
+    "recorded, found, presence",
     [
-        ("invariant log-matching", "invariant log-matching", Match.SAME),
-        ("invariant log-matching", "history lost-update", Match.POSSIBLE),
-        ("invariant log-matching", "invariant one-vote-a-term", Match.DIFFERENT),
-        ("invariant log-matching", "liveness reads", Match.DIFFERENT),
-        ("invariant match-is-true", "invariant commit-on-quorum", Match.POSSIBLE),
-        ("invariant commit-not-late", "history lost-update", Match.DIFFERENT),
-        ("history append", "history stale-read", Match.POSSIBLE),
-        ("history append", "invariant promise-kept", Match.DIFFERENT),
-        ("liveness commit", "liveness reads", Match.POSSIBLE),
-        ("assertion KeyError('n#')", "assertion KeyError('n#')", Match.SAME),
-        ("assertion no such command", "assertion term # falls", Match.DIFFERENT),
-        ("misspelled check", "history stale-read", Match.DIFFERENT),
+        ("invariant log-matching", "invariant log-matching", Presence.SAME),
+        ("invariant log-matching", "history lost-update", Presence.RELATED),
+        ("invariant log-matching", "invariant one-vote-a-term", Presence.ABSENT),
+        ("invariant log-matching", "liveness reads", Presence.ABSENT),
+        ("invariant match-is-true", "invariant commit-on-quorum", Presence.RELATED),
+        ("invariant commit-not-late", "history lost-update", Presence.ABSENT),
+        ("history append", "history stale-read", Presence.RELATED),
+        ("history append", "invariant promise-kept", Presence.ABSENT),
+        ("liveness commit", "liveness reads", Presence.RELATED),
+        ("assertion KeyError('n#')", "assertion KeyError('n#')", Presence.SAME),
+        ("assertion no such command", "assertion term # falls", Presence.ABSENT),
+        ("misspelled check", "history stale-read", Presence.ABSENT),
     ],
 )
-def test_scenario_without_a_signature_expects_its_check_or_the_real_counterpart(recorded, found, match):
+def test_scenario_without_a_signature_expects_its_check_or_the_real_counterpart(recorded, found, presence):
     scenario = Scenario(Plan(), Conditions(), (), failure=FailedCheck(*recorded.split(" ", 1)))
     check, rule = found.split(" ", 1)
-    assert match_run(find_expected_failure(scenario), [make_violation(rule, check)]) is match
+    assert judge_findings(find_expected_failure(scenario), [make_violation(rule, check)]).presence is presence
 
 
 def test_shrinking_keeps_the_headline_but_may_lose_the_crash():
@@ -106,3 +109,12 @@ def test_another_headline_is_only_possibly_the_same_failure(replay_file):
 @pytest.mark.parametrize("rule, headline", [("", "no failure in 1 run"), ("stale-read", "a failure in 1 of 1 run")])
 def test_replay_of_a_pass_compares_nothing(replay_file, rule, headline):
     assert _format_recurrence(replay_file("", rule)).startswith(headline)
+
+
+@pytest.mark.parametrize("findings, verdict", [([], "the failure did not come back"), ([SHALLOW], "no run has tested")])
+def test_replay_suggests_a_fix_only_after_a_run_that_has_tested_the_failure(findings, verdict):
+    scenario = Scenario(Plan(), Conditions(), (), signature="lost-update")
+    runs = [make_result_with_findings(Plan(), *findings)]
+    statistics = replay.compute_replay_statistics("local", scenario, runs, TranslatedSchedule((), (), ()))
+    assert _summarize_attempts(Recurrence([], statistics, 1)).startswith(verdict)
+    assert ("may not have tested it" in _format_recurrence(statistics)) == bool(findings)

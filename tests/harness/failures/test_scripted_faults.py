@@ -38,7 +38,7 @@ from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
-from tests.support.harness.fake_campaign import find_mark_status
+from tests.support.harness.fake_campaign import SHALLOW, find_mark_status, make_result_with_findings
 from tests.support.harness.sample_run_folder import write_run_folder
 
 PLAN = Plan(faults=("chaos",), seconds=6.0, rate=60.0, concurrency=20, seed=7, varied_options=("a=1", "b=2"))
@@ -300,9 +300,7 @@ def test_replay_fixture_reports_a_crash_point_that_was_never_reached(
             "evidence": {},
         }
         Path(tmp_path, "faults.jsonl").write_text(f"{json.dumps(step)}\n")
-        return replace(
-            make_run_result(scenario.plan, Outcome.INCONCLUSIVE, ["x"]), run=str(tmp_path), operations={"ok": 9}
-        )
+        return replace(make_result_with_findings(scenario.plan, SHALLOW), run=str(tmp_path), operations={"ok": 9})
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
     file = tmp_path / "scenario.json"

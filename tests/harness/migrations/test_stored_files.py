@@ -17,7 +17,9 @@ from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding
+from splitbrain.harness.diagnosis.presence import SoughtFailure
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.same_failure import find_expected_failure, has_headline
@@ -182,7 +184,7 @@ def test_facts_of_a_night_that_only_its_texts_had_get_their_fields(tmp_path):
     (folder / "findings.json").write_text(json.dumps(content))
     night = read_campaign_summary(folder)
     assert (night.groups[0].is_replay, night.groups[0].stated_evidence) == (True, evidence[:1])
-    assert [each.count_able({"stale-read"}, frozenset()) for each in night.combinations] == [0, 1]
+    assert [each.count_able(SoughtFailure((Failure("stale-read"),))) for each in night.combinations] == [0, 1]
 
 
 def test_caveat_about_the_search_is_told_from_the_others():

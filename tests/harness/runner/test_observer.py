@@ -3,10 +3,12 @@
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, check
 from splitbrain.checker.models.catalog import make_model
 from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.fault_steps import list_logged_steps
 from splitbrain.harness.analysis.raft.invariants import check_raft_events
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
@@ -80,3 +82,18 @@ def test_unexplained_failure_is_sighted_with_its_conditions_but_a_shortfall_is_n
     (failure,) = (sighting.failure for sighting in observation.sightings)
     assert (failure.signature, failure.is_unexplained, failure.conditions.faults) == ("liveness/start", True, ("kill",))
     assert (observation.is_complete, suspect) == (False, None)
+
+
+@pytest.mark.parametrize("point", ["sync wal", None])
+def test_crash_points_of_the_run_and_of_its_failure_are_recorded(tmp_path, monkeypatch, point):
+    faults = [("kill", "kill", {"nodes": ["n1"]}, start, start + 0.5) for start in (2.0, 9.0)]
+    write_black_box_run(tmp_path, LOST_TRANSACTION, faults=faults, model="list-append", key="txn")
+    log = make_log(tmp_path)
+    before, after = list_logged_steps(log)
+    steps = [replace(before, crash_point=point), replace(after, crash_point="rename db")]
+    monkeypatch.setattr("splitbrain.harness.runner.observer.list_logged_steps", lambda _: steps)
+    findings = [Finding(Outcome.VIOLATION, Check.LOG, "oops", node="n1", at_ns=3 * 10**9)]
+    analysis = RunAnalysis(Outcome.VIOLATION, findings, {}, [], check_raft_events({}))
+    observation, _ = observe_run(tmp_path, log, analysis, convert_run_json({}))
+    assert [each.crash_point for each in observation.sightings] == [point or ""]
+    assert set(observation.crash_points) == {point, "rename db"} - {None}

@@ -35,6 +35,7 @@ SMALL_CAMPAIGN = Campaign(
 )
 # The evidence contains characters that XML and HTML must escape.
 GENERIC_VIOLATION = Finding(Outcome.VIOLATION, Check.INVARIANT, "form", evidence="because of <violation> \x00 & more")
+SHALLOW = Finding(Outcome.INCONCLUSIVE, Check.PASS_CRITERION, subject="operations", is_about_depth=True)
 INCONCLUSIVE_CHECK = Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED, subject="register", evidence="out of time")
 INFRASTRUCTURE_PROBLEM = Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence="no free port")
 INTERRUPTION = Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)

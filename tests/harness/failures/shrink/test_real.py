@@ -51,6 +51,7 @@ from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.workloads.scripted_load import PlannedOp
 from splitbrain.workloads.varied_load import LoadPeriod
+from tests.support.harness.fake_campaign import SHALLOW
 from tests.support.harness.nested_pytest import run_pytest_with_plugin
 from tests.support.harness.sample_run_folder import FAULTS, write_run_folder
 
@@ -394,6 +395,7 @@ def test_replay_fixture_fails_unless_operations_succeed_and_a_fault_takes_effect
         (tmp_path / "faults.jsonl").write_text(json.dumps({"phase": phase, "fault": "partition-1"}) + "\n")
         result = make_run_result(scenario.plan, Outcome.INCONCLUSIVE, ["too few operations"])
         result.run, result.operations = str(tmp_path), {"ok": ok_count}
+        result.findings = [SHALLOW]
         return result
 
     monkeypatch.setattr(replay, "run_scenario", run_scenario)
