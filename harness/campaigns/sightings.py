@@ -80,15 +80,15 @@ class Target(msgspec.Struct, frozen=True, omit_defaults=True):
         self, signature: str, observation: Observation | None, findings: Iterable[Finding], *, is_unexplained: bool
     ) -> TargetSighting:
         """Returns the sighting of a failure that the observed run had."""
-        conditions = None
+        conditions, crash_point = None, ""
         if observation:
-            own = (each.failure.conditions for each in observation.sightings if each.failure.signature == signature)
-            conditions = next(own, observation.conditions)
+            own = next((each for each in observation.sightings if each.failure.signature == signature), None)
+            conditions, crash_point = (own.failure.conditions, own.crash_point) if own else (observation.conditions, "")
         own_findings = [each for each in findings if compute_finding_signature(each) == signature]
         call_paths = dict.fromkeys(path for each in own_findings for path in each.call_paths)
         last_words = dict.fromkeys(words for each in own_findings for words in each.last_words)
         sighting = self.make_sighting(signature, conditions, own_findings, is_unexplained=is_unexplained)
-        return replace(sighting, last_words=tuple(last_words), call_paths=tuple(call_paths))
+        return replace(sighting, last_words=tuple(last_words), call_paths=tuple(call_paths), crash_point=crash_point)
 
 
 class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -98,6 +98,7 @@ class TargetSighting(msgspec.Struct, frozen=True, omit_defaults=True):
     mark_format: int = MARK_FORMAT  # that a mark with its signature needs; lower in the night of an earlier release
     last_words: tuple[str, ...] = ()  # see `Finding`
     call_paths: tuple[tuple[str, ...], ...] = ()
+    crash_point: str = ""  # see `Sighting`
 
     def find_marked_failure(self, known: Sequence[KnownFailure]) -> Failure:
         """Returns the failure, under the alias that varies if only that is marked."""

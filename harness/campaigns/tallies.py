@@ -223,6 +223,7 @@ class RunVerdict(NamedTuple):
     signatures: tuple[str, ...]  # of its failures, with the store's prefix
     avoided: ConditionSet = ConditionSet()
     is_cut_short: bool = False
+    crash_points: tuple[str, ...] = ()
 
 
 class CampaignResults:
@@ -289,7 +290,8 @@ class CampaignResults:
         for row in result.rows:
             signatures = tuple(self.targets[result.cell].prefix + name for name in row.signatures)
             is_cut_short = not seen.is_complete or _was_stopped(row, self.cells[result.cell].plan.seconds)
-            verdicts[RunVerdict(row.classification.is_judged, signatures, seen.avoided, is_cut_short)] += 1
+            is_judged = row.classification.is_judged
+            verdicts[RunVerdict(is_judged, signatures, seen.avoided, is_cut_short, seen.crash_points)] += 1
             tally.outcomes[row.outcome] += 1
             tally.classes[row.classification] += 1
             tally.ok_operations += row.operations[0]
@@ -298,7 +300,7 @@ class CampaignResults:
                 self._add_failure(result, row, signature, reason)
             for signature, reason in row.symptoms.items():
                 self._add_symptom(result, row, signature, reason)
-            if row.classification.is_judged:
+            if is_judged:
                 tally.judged_runs[self._make_judged_run(result, row)] += 1
                 tally.load_seconds += result.record.load_seconds or self.cells[result.cell].plan.seconds
                 continue
@@ -417,6 +419,7 @@ class CampaignResults:
             sighting = self.targets[subject.cell].make_sighting(
                 seen.failure.signature, seen.failure.conditions, [seen.failure]
             )
+            sighting = replace(sighting, crash_point=seen.crash_point)
             signature = sighting.failure.signature
             reason = f"{signature} (in the experiment on this run)"
             example = replace(subject, reason=reason, is_primary=False, is_from_experiment=True)

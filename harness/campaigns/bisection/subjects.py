@@ -247,10 +247,12 @@ class SubjectFinder:
             for each in reversed(list(period.select(period.start_after, runs.number, [combination]))):
                 commit = each.build.commit
                 if commit and not each.build.dirty and history.is_ancestor(commit, bad):
-                    yield BuildRuns(commit if history.has_changed(commit, bad) else bad, each.failed, each.able)
+                    yield BuildRuns(
+                        commit if history.has_changed(commit, bad) else bad, each.failed, each.able_anywhere
+                    )
 
         # Only an experiment may have met the failure.
-        return BuildRuns(bad, max(1, runs.failed), max(1, runs.able)), list_earlier_builds()
+        return BuildRuns(bad, max(1, runs.failed), max(1, runs.able_anywhere)), list_earlier_builds()
 
     def _require_commit(self, cell_index: int, history: StoreHistory, identity: BuildIdentity) -> str:
         """Returns tonight's commit. Raises `UsageError` with the reason if no bisection can end at it."""

@@ -137,7 +137,10 @@ def _count_runs(nights: Sequence[CampaignSummary], matches: Sequence[_Match]) ->
     sightings = [each for match in matches for each in match.sightings]
     signatures = {each.failure.signature for each in sightings}
     common: frozenset[Condition] = frozenset.intersection(*(each.failure.conditions.expand() for each in sightings))
-    sought = SoughtFailure(tuple(map(Failure, sorted(signatures))), conditions=common)
+    anywhere = SoughtFailure(tuple(map(Failure, sorted(signatures))), conditions=common)
+    # The search prefers untried crash points, so that it may not return to those of a failure for many nights.
+    points = frozenset(each.crash_point for each in sightings)
+    sought = anywhere._replace(crash_points=points) if all(points) else anywhere
     by_night: dict[int, list[_Match]] = {}
     for match in matches:
         by_night.setdefault(match.number, []).append(match)
@@ -154,8 +157,11 @@ def _count_runs(nights: Sequence[CampaignSummary], matches: Sequence[_Match]) ->
             counts[0] = [(own[0].group, 0)]
         for runs, seen in zip(combinations, counts, strict=True):
             failed = min(sum(count for _, count in seen), runs.count_failed(signatures)) if seen else 0
-            able = 0 if is_hidden else max(failed, runs.count_able(sought))
-            yield NightRuns(number, night, runs, failed, able, seen[0][0] if seen else None)
+            able = able_anywhere = 0 if is_hidden else max(failed, runs.count_able(anywhere))
+            if able and sought.crash_points:
+                able = max(failed, runs.count_able(sought))
+            group = seen[0][0] if seen else None
+            yield NightRuns(number, night, runs, failed, able, able_anywhere, group, sought.crash_points)
 
 
 def _count_failed(match: _Match, runs: CombinationRuns) -> int | None:

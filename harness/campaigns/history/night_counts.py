@@ -70,8 +70,10 @@ def _count_verdicts(
     for verdict, count in verdicts.items():
         if verdict.signatures:
             failures[verdict.signatures] += count
-        if verdict.is_judged and (verdict.avoided or verdict.is_cut_short):
-            hampered.append(HamperedRuns(verdict.signatures, verdict.avoided, verdict.is_cut_short, count))
+        if verdict.is_judged and (verdict.avoided or verdict.is_cut_short or verdict.crash_points):
+            hampered.append(
+                HamperedRuns(verdict.signatures, verdict.avoided, verdict.is_cut_short, count, verdict.crash_points)
+            )
     judged = sum(count for verdict, count in verdicts.items() if verdict.is_judged)
     runs = CombinationRuns(combination, build, identity, verdicts.total(), judged, failures.most_common(), hampered)
     if scenario_cell and (kept := _read_kept_failure(scenario_cell.scenario)).signature:

@@ -1,10 +1,14 @@
 """Splits the sightings of a failure into *periods*: each lasts from a first sighting until the failure is gone.
 
-A judged run is *clean* if it lacks the failure, although its combination has shown it, and nothing has avoided it or
-ended the run early. Runs of a build that is known to have the failure are only *lucky*, and vouch for nothing. Clean
-runs are *convincing* if, at an unchanged rate, chance would put all failures into the other runs in less than one case
-of 20. That is Fisher's exact test, which allows for how little a few failures say about the rate: after 8 failures in
-10 runs it takes 3 clean runs, after 5 in 100 it takes 81, and after 1 in 20 it takes 381.
+A run is *clean* if it shows that the failure is absent (`harness/diagnosis/presence.py`), although its combination has
+had it. Runs of a build that is known to have the failure are only *lucky*: they vouch for nothing, and lower its rate.
+Clean runs are *convincing* if, at an unchanged rate, chance would seldom put all failures into the other runs. That is
+Fisher's exact test, which allows for how little a few failures say about the rate.
+
+To end a period, the test is stricter in two ways. An unfixed bug gets a new chance to look gone after each build that
+has shown it, so these tests share the 5 %: the one after the nth build gets 5 % / (n * (n + 1)). And a period always
+begins with a failed run, so that one does not count for the rate, unless it is the only one. After 8 failures in 10
+runs of one build it takes 4 clean runs, after 5 in 100 it takes 148, and after 1 in 20 it takes 781.
 
 | a sighting | belongs to |
 |---|---|
@@ -49,7 +53,9 @@ class NightRuns(NamedTuple):
     runs: CombinationRuns
     failed: int
     able: int  # the judged runs that could have shown it
+    able_anywhere: int  # the same, if its crash points do not matter
     group: GroupSummary | None  # None unless it was seen. An experiment can see what no run of the night has.
+    crash_points: frozenset[str]  # of which a run must reach one to show it
 
     @property
     def combination(self) -> str:
@@ -130,12 +136,17 @@ class Period:
         """The night whose runs have shown that it is gone."""
         return self.convincing_after[-1].number if self.convincing_after else None
 
+    @property
+    def max_chance_of_end(self) -> float:
+        count = len({each.build if _is_exact(each.build) else each.number for each in self.sightings})
+        return MAX_CHANCE / (count * (count + 1))
+
     @cached_property
     def convincing_after(self) -> list[NightRuns]:
         """The first clean runs that are convincing together, or none."""
-        clean = self.clean_after
+        clean, rates, max_chance = self.clean_after, self.count_since_first(), self.max_chance_of_end
         prefixes = (clean[:end] for end in range(1, len(clean) + 1))
-        return next((each for each in prefixes if _is_convincing(each, self._rates)), [])
+        return next((each for each in prefixes if _compute_chance(each, rates) < max_chance), [])
 
     @cached_property
     def clean_after(self) -> list[NightRuns]:
@@ -158,14 +169,21 @@ class Period:
     @property
     def lucky_runs_before(self) -> int:
         earlier = self.select(self.start_after, self.first.number, self.combinations)
-        return sum(each.able for each in earlier if self._is_failing_build(each.build))
+        failing = self._failing_builds
+        return sum(each.able for each in earlier if each.build in failing)
 
     @property
     def runs_during(self) -> list[NightRuns]:
-        """Leaves out those in which another period had the failure."""
-        own = set(map(id, self.sightings))
-        during = self.select(self.first.number - 1, self.last.number + 1, self.combinations)
+        """Has the lucky ones before and after it too. Leaves out those in which another period had the failure."""
+        own, failing = set(map(id, self.sightings)), self._failing_builds
+        nights = range(self.first.number, self.last.number + 1)
+        nearby = self.select(min(self.start_after, nights.start - 1), math.inf, self.combinations)
+        during = (each for each in nearby if each.number in nights or each.build in failing)
         return [each for each in during if not each.group or id(each) in own]
+
+    @property
+    def _failing_builds(self) -> set[BuildIdentity]:
+        return {each.build for each in self.sightings if _is_exact(each.build)}
 
     @cached_property
     def _rates(self) -> dict[str, Rate]:
@@ -206,7 +224,14 @@ class Period:
 
     def list_clean(self, after: int, before: float, combinations: Iterable[str]) -> list[NightRuns]:
         selected = (each for each in self.select(after, before, combinations) if each.able and not each.group)
-        return [each for each in selected if not self._is_failing_build(each.build)]
+        failing = self._failing_builds
+        return [each for each in selected if each.build not in failing]
+
+    def count_since_first(self) -> dict[str, Rate]:
+        """Returns the rates against which its end is tested."""
+        rates = self.count_by_combination()
+        failed, runs = rates[self.first.combination]
+        return rates | {self.first.combination: Rate(failed - 1, runs - 1)} if failed > 1 else rates
 
     def count_by_combination(self) -> dict[str, Rate]:
         """A kept scenario also has the runs with which `shrink` has measured its rate.
@@ -227,9 +252,6 @@ class Period:
             failed, runs = sum(each.failed for each in own), sum(each.able for each in own)
             rates[name] = Rate(earlier.failed + max(1, failed), earlier.runs + max(1, runs))
         return rates
-
-    def _is_failing_build(self, build: BuildIdentity) -> bool:
-        return _is_exact(build) and any(each.build == build for each in self.sightings)
 
 
 def split_into_periods(
@@ -279,7 +301,7 @@ def _split_off_cleared(periods: Sequence[Period], timeline: Sequence[NightRuns],
         own = [each for each in period.sightings if each.combination == combination]
         part = Period(period.mark, timeline, own)
         clean = part.list_clean(last.number, end, [combination])
-        if _compute_chance(clean, part.count_by_combination()) < MAX_CHANCE_OF_GAP:
+        if _compute_chance(clean, part.count_since_first()) < min(MAX_CHANCE_OF_GAP, part.max_chance_of_end):
             period.sightings = [each for each in period.sightings if each.combination != combination]
             parts.append(replace(period, sightings=own, bisections=[]))
     return parts
@@ -288,14 +310,17 @@ def _split_off_cleared(periods: Sequence[Period], timeline: Sequence[NightRuns],
 def _has_ended(period: Period, sighting: NightRuns) -> bool:
     if sighting.number <= period.last.number + 1:
         return False
-    rates = period.count_by_combination()
+    rates = period.count_since_first()
     clean = _drop_build(period.list_clean(period.last.number, sighting.number, rates), sighting.build)
     assert sighting.group
     was_fixed = sighting.group.status == GroupStatus.BACK and period.group.status != GroupStatus.BACK
     return (
         bool(clean and was_fixed)
-        or _is_convincing(clean, rates)
-        or (not sighting.is_risen and _compute_chance(clean, sighting.rates) < MAX_CHANCE_OF_GAP)
+        or _compute_chance(clean, rates) < period.max_chance_of_end
+        or (
+            not sighting.is_risen
+            and _compute_chance(clean, sighting.rates) < min(MAX_CHANCE_OF_GAP, period.max_chance_of_end)
+        )
     )
 
 

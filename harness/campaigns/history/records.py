@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 import msgspec
 from msgspec.structs import replace
@@ -39,7 +39,7 @@ class HamperedRuns(msgspec.Struct, frozen=True):
     @property
     def evidence(self) -> RunEvidence:
         sightings = tuple(Sighting(Failure(name)) for name in self.signatures)
-        return RunEvidence(sightings, [Gap.CUT_SHORT] * self.is_cut_short, self.avoided, self.crash_points)
+        return RunEvidence(sightings, (Gap.CUT_SHORT,) * self.is_cut_short, self.avoided, self.crash_points)
 
 
 class CombinationRuns(msgspec.Struct, frozen=True, dict=True):
@@ -69,8 +69,16 @@ class CombinationRuns(msgspec.Struct, frozen=True, dict=True):
 
     def count_able(self, sought: SoughtFailure) -> int:
         """Returns the number of judged runs that had this failure, or have shown that it is absent."""
-        answers = ((judge_presence(sought, run).presence, count) for run, count in self._evidence)
-        return sum(count for presence, count in answers if presence in {Presence.SAME, Presence.ABSENT})
+        runs = self._evidence if sought.crash_points else self._evidence_without_points
+        return sum(count for run, count in runs if _has_tested(sought, run))
+
+    @cached_property
+    def _evidence_without_points(self) -> list[tuple[RunEvidence, int]]:
+        """Is much shorter, since few runs have the same crash points."""
+        counts: Counter[RunEvidence] = Counter()
+        for run, count in self._evidence:
+            counts[run._replace(crash_points=())] += count
+        return list(counts.items())
 
     @cached_property
     def _evidence(self) -> list[tuple[RunEvidence, int]]:
@@ -121,6 +129,11 @@ class ComparedBuilds(msgspec.Struct, frozen=True):
     ratios: dict[str, Estimate]  # of the build to the baseline, by the metric's key in `limit`
     limit: str
     page: str  # relative to the night's folder
+
+
+@lru_cache(maxsize=16384)
+def _has_tested(sought: SoughtFailure, run: RunEvidence) -> bool:
+    return judge_presence(sought, run).presence in {Presence.SAME, Presence.ABSENT}
 
 
 def covers_signature(signature: str, other: str) -> bool:

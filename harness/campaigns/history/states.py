@@ -217,7 +217,7 @@ class FailureState(NamedTuple):
             doubt = "" if period.has_clear_start else ", too few to rule it out"
             lines.append(f"before that, not seen in {_count_able(clean)} {when} {self.last_without}{doubt}")
         elif not lucky_runs:
-            lines.append("no night before that is known to have run the same combination, so it may be older")
+            lines.append("no night before that is known to have tested it in the same combination, so it may be older")
         return lines
 
     def describe_end(self) -> str:
@@ -239,6 +239,9 @@ class FailureState(NamedTuple):
         later = list(period.select(period.last.number, period.end_before, period.combinations))
         if any(each.able for each in later):
             return f"{last_seen}; not in {_count_able(later)} since, but those were of a build that has it"
+        if any(each.able_anywhere for each in later):
+            points = " or ".join(f"`{point}`" for point in sorted(period.last.crash_points))
+            return f"{last_seen}; no run since has crashed a node at {points}, which it has followed"
         if later:
             return f"{last_seen}; the runs since have avoided it, or another failure may have hidden it"
         return f"{last_seen}; its combination has not run since"
@@ -263,7 +266,8 @@ def list_failures(lives: Iterable[Life]) -> list[FailureState]:
     def rank(failure: FailureState) -> tuple[object, ...]:
         state, failed = failure.state, sum(each.failed for each in failure.tonight)
         if state.fails_night:
-            has_suspect = failure.bisection is not None and failure.bisection.has_likely_suspect
+            bisection = failure.bisection
+            has_suspect = bisection and (bisection.has_likely_suspect or bisection.search.jump)
             origin = failure.culprit is None, not has_suspect
             return 0, failure.group.is_unexplained, origin, -failed, failure.life.signature
         return state.rank, -failure.period.last.number, -failed, failure.life.signature

@@ -43,7 +43,7 @@ def test_page_follows_its_failure_through_nights_and_marks(tmp_path):
         lambda: play_night(tmp_path, COMMIT_A, 3),
         lambda: mark(known_="all"),
         lambda: play_night(tmp_path, COMMIT_B, runs=2),
-        lambda: play_night(tmp_path, COMMIT_B),
+        lambda: play_night(tmp_path, COMMIT_B, runs=8),
         lambda: mark(fixed=find_page(tmp_path).stem),
         lambda: play_night(tmp_path, COMMIT_C, 1),
     ):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
-from splitbrain.harness.campaigns.bisection.record import Bisection, write_bisections
+from splitbrain.harness.campaigns.bisection.record import BISECTION_VERSION, Bisection, CommitEvidence, write_bisections
 from splitbrain.harness.campaigns.campaign_outcome import derive_night_lives, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
@@ -57,6 +57,8 @@ def trace_to(report, signature, commit, state=BisectionState.FOUND):
         bad=COMMIT_C,
         suspects=suspects,
         command="go on",
+        version=BISECTION_VERSION,
+        commits=(CommitEvidence(COMMIT_A, ""), CommitEvidence(commit, SUBJECT, failures=3)),
     )
 
 
@@ -113,7 +115,7 @@ def test_unfinished_bisection_has_a_short_headline_and_lists_its_suspects_below(
         assert f"{probability * 100:.0f} %</span>" in rest
         assert ("Confirm it" in rest) == (probability > 0.5)
     assert "Another change" in (report.folder / "summary.md").read_text()
-    play_night(tmp_path, COMMIT_A, runs=12)
+    play_night(tmp_path, COMMIT_A, runs=24)
     assert re.search("went away before its bisection had ended: .*Another change", failure_page.read_text())
     assert "the next night continues it" not in failure_page.read_text()
 
@@ -148,10 +150,10 @@ def test_sentence_that_begins_with_a_commit_keeps_its_case(tmp_path):
 
 
 def test_chart_beside_a_gone_failure_counts_only_that_one(tmp_path):
-    play_night(tmp_path, COMMIT_A, [STALE_FOLLOWER_READ] * 4 + THREE_FAILURES[1:2])
+    play_night(tmp_path, COMMIT_A, [STALE_FOLLOWER_READ] * 5 + THREE_FAILURES[1:2])
     screen = read_first_screen(play_night(tmp_path, COMMIT_B, runs=6))
-    assert "it was in 4 of 6 runs" in screen
-    assert re.findall(r'class="figure".*>(\d+) of 6', screen) == ["4", "0"]
+    assert "it was in 5 of 6 runs" in screen
+    assert re.findall(r'class="figure".*>(\d+) of 6', screen) == ["5", "0"]
     assert "Mark what is gone as fixed" in screen
     assert "Further nights must tell" in screen, "the rare failure is only not seen"
 
@@ -304,7 +306,7 @@ def test_failure_with_a_likely_suspect_leads_a_more_frequent_one(tmp_path):
 
 
 def test_one_command_marks_all_failures_that_are_gone(tmp_path):
-    groups = summarize_failure_groups(play_night(tmp_path, COMMIT_A, THREE_FAILURES * 2))
+    groups = summarize_failure_groups(play_night(tmp_path, COMMIT_A, THREE_FAILURES * 4, runs=12))
     (step,) = build_overview(play_night(tmp_path, COMMIT_B, runs=30)).lead.steps
     assert set(step.command.rpartition(" --fixed ")[2].split(",")) == {group.id for group in groups}
 
@@ -339,7 +341,7 @@ def test_no_advice_marks_a_failure_as_fixed_while_its_twin_is_there(tmp_path):
     ids=["before the load", "under load", "before the final reads", "real nodes go on"],
 )
 def test_runs_that_an_invariant_has_stopped_do_not_show_another_failure_gone(tmp_path, fields, is_gone):
-    play_night(tmp_path, COMMIT_A, 4)
+    play_night(tmp_path, COMMIT_A, 5)
     fake = FakeRunner(lambda _: VIOLATION_BY_BUG["bug:vote-twice"])
 
     def run(*arguments):

@@ -1,6 +1,9 @@
 """Tests how the sightings of a failure fall into periods, what is said about those, and the charts that show them."""
 
+from collections import Counter
+from itertools import pairwise
 from pathlib import Path
+from random import Random
 
 import pytest
 from msgspec.structs import replace
@@ -94,14 +97,77 @@ def test_two_nights_of_one_day_are_told_apart_without_their_builds(began):
     assert failure.last_without < failure.first_seen
 
 
-@pytest.mark.parametrize("runs, state", [(39, State.UNSEEN), (40, State.GONE)])
+@pytest.mark.parametrize("runs, state", [(71, State.UNSEEN), (72, State.GONE)])
 def test_failure_is_gone_once_its_rate_would_have_shown_it_with_95_percent(runs, state):
     (failure,) = follow(make_night("a", 5), make_night("b", runs=runs))
     assert (failure.state, "too few" in failure.describe_end()) == (state, state is State.UNSEEN)
 
 
+@pytest.mark.parametrize("position", [0, 9], ids=["after", "before"])
+@pytest.mark.parametrize("build, state", [("old", State.UNSEEN), ("other", State.GONE)])
+def test_quiet_runs_of_a_build_that_has_the_failure_count_for_its_rate(position, build, state):
+    nights = [make_night(build, runs=20) for _ in range(9)]
+    nights.insert(position, make_night("old", 3, runs=20))
+    assert follow(*nights, make_night("new", runs=120))[0].state is state
+
+
+@pytest.mark.parametrize("builds, state", [("aaaa", State.GONE), ("abcd", State.UNSEEN)])
+def test_each_build_with_the_failure_raises_the_bar(builds, state):
+    assert follow(*(make_night(build, 5) for build in builds), make_night("e", runs=50))[0].state is state
+
+
+def is_ever_called_gone(rng, rate, runs, nights_per_build):
+    """Plays 60 nights with a bug that nobody fixes. Returns None if it never shows."""
+    counts = [sum(rng.random() < rate for _ in range(runs)) for _ in range(60)]
+    nights = [make_night(f"c{number // nights_per_build}", count, runs) for number, count in enumerate(counts)]
+    seen = [number for number, count in enumerate(counts) if count]
+    if not seen:
+        return None
+    last_quiet = (end for start, end in pairwise([*seen, len(nights)]) if end > start + 1)
+    return (
+        any(follow(*nights[:end])[0].state is State.GONE for end in last_quiet) or follow(*nights)[0].period.is_return
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count, max_share", [(30, 0.1), pytest.param(300, 0.05, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "rate, runs, nights_per_build", [(0.002, 50, 1), (0.01, 50, 1), (0.05, 20, 1), (0.2, 10, 1), (0.01, 50, 7)]
+)
+def test_unfixed_bug_is_seldom_called_gone(rate, runs, nights_per_build, count, max_share):
+    answers = Counter(is_ever_called_gone(Random(seed), rate, runs, nights_per_build) for seed in range(count))
+    assert answers[True] <= max_share * (answers[True] + answers[False])
+
+
+@pytest.mark.parametrize(
+    "suspects, reached, state",
+    [
+        (["sync a"], "sync b", State.UNSEEN),
+        (["sync a"], "sync a", State.GONE),
+        (["sync a", "sync b"], "sync b", State.GONE),
+        (["sync a", ""], "sync b", State.GONE),
+    ],
+)
+def test_failure_at_a_crash_point_is_gone_only_by_runs_that_reach_it(suspects, reached, state):
+    def crash(count, point, *signatures):
+        return HamperedRuns(signatures, ConditionSet(), is_cut_short=False, count=count, crash_points=(point,))
+
+    nights = [make_night("a", 10, hampered=[crash(10, point, STALE)]) for point in suspects]
+    for night, point in zip(nights, suspects, strict=True):
+        night.groups[0].sightings[0] = replace(night.groups[0].sightings[0], crash_point=point)
+    (failure,) = follow(*nights, make_night("b", hampered=[crash(50, reached)]))
+    assert (failure.state, "`sync a`" in failure.describe_end()) == (state, state is State.UNSEEN)
+
+
+@pytest.mark.parametrize("other, state", [("stale-or-lost", State.UNSEEN), ("exit", State.GONE)])
+def test_runs_with_a_related_form_do_not_show_that_it_is_gone(other, state):
+    later = make_night("b")
+    later.combinations[0].failures.append(((other,), 50))
+    assert follow(make_night("a", 20), later)[0].state is state
+
+
 def test_good_news_is_told_once_and_with_the_commits_in_between():
-    nights = make_night("a", 5), make_night("b", runs=20), make_night("c", runs=20)
+    nights = make_night("a", 5), make_night("b", runs=40), make_night("c", runs=40)
     for base, night in zip("ab", nights[1:], strict=True):
         night.commit_ranges.append(CommitRange(base, night.folder, 1, (Commit(night.folder, "Fix", "Ann"),)))
     (failure,) = follow(*nights)
@@ -163,7 +229,7 @@ def test_combination_that_was_spared_has_a_period_of_its_own(clean_runs, count):
 def test_bisection_that_finds_it_in_the_clean_build_joins_the_periods(tmp_path, state, first):
     (tmp_path / "c").mkdir()
     write_bisections(tmp_path / "c", [Bisection(state, "sim", STALE)])
-    (failure,) = follow(make_night("a", 5), make_night("b"), make_night("c", 5), results=tmp_path)
+    (failure,) = follow(make_night("a", 5), make_night("b", runs=100), make_night("c", 5), results=tmp_path)
     assert failure.period.first.build.commit == first
 
 
