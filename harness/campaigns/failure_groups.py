@@ -220,8 +220,9 @@ def judge_group(group: GroupSummary, known: Sequence[KnownFailure], samples: Seq
             " add `settings` to its entry"
         )
     if setups := dict.fromkeys(setup for entry in entries for setup in list_setups_without_rate(entry, samples)):
+        effect = "they are held to its nearest one" if any(entry.rates for entry in entries) else "a rise would pass"
         warnings.append(
-            f"its mark has no usual rate for these runs ({'; '.join(setups)}), so a rise would pass;"
+            f"its mark has no usual rate for these runs ({'; '.join(setups)}), so {effect};"
             f" `triage --known {group.id}` learns it"
         )
     return replace(

@@ -17,7 +17,8 @@ depends on the time under load, and not on the wall time, which a failure length
 
 A rate counts only the runs with the conditions that the failure needs, since the search changes their share. If the
 mark covers further runs, those have a rate of their own, so that a spread to them is a rise. Runs that no rate counts
-are *unrated*. They are held to the highest rate of their setup, if it has any.
+are *unrated*. They are held to the highest rate of their setup. A setup without any rate, as after a change of the
+load or the planner, is held to those of the *nearest* one, whose name differs least.
 
 If a failure mostly comes just after one type of fault, its other sightings are *strays*. They have a usual rate too,
 since a single stray widens the mark, and a spread to another fault need not multiply the rate of a frequent failure.
@@ -26,6 +27,7 @@ since a single stray widens the mark, and a spread to another fault need not mul
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, repeat
@@ -48,6 +50,7 @@ BOUND_LEVEL = 0.1  # Two such bounds part by chance in less than 5 % of cases, e
 MIN_SIGHTINGS_FOR_STRAYS = 10
 MAX_RATE_FOR_STRAYS = 2 / 3  # A more frequent failure may just follow whichever fault the search puts first.
 NO_CONDITIONS = ConditionSet()
+SETUP_WORD = re.compile(r"[^\s,]+")
 
 
 class JudgedRun(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -94,7 +97,8 @@ class Rise(NamedTuple):
 
     def describe(self) -> str:
         usual = f"{self.usual.failed:,} of {self.usual.runs:,}"
-        counts = f"{describe_counts(self.now)}, but {usual} when marked ({self.now.setup})"
+        setups = "; now ".join(dict.fromkeys([self.usual.setup, self.now.setup]))
+        counts = f"{describe_counts(self.now)}, but {usual} when marked ({setups})"
         forms = "together with the related forms that its mark covers, " if self.has_several_forms else ""
         return f"{forms}it has become more frequent{describe_strays(self.now)}: {counts}"
 
@@ -142,7 +146,8 @@ def update_rates(
         wide_enough = [rate for rate in rates if rate.setup == sample.setup and rate.counts_run(needs)]
         present = {bool(rate.apart_from) for rate in wide_enough if not rate.without}
         rates += [rate for rate in _measure_first_rates(entry, sample, needs) if bool(rate.apart_from) not in present]
-        if needs.find_unmet(covered) and _count_runs(entry, _select_unrated_runs(sample, rates), covered).runs:
+        unrated = _select_unrated_runs(sample, (rate for rate in rates if rate.setup == sample.setup))
+        if needs.find_unmet(covered) and _count_runs(entry, unrated, covered).runs:
             rest = _count_runs(entry, sample, covered, without=needs)
             rates += [rest.make_rate()] if rest.runs else []
     return tuple(rates)
@@ -156,7 +161,7 @@ def list_setups_without_rate(entry: KnownFailure, samples: Sequence[Sample]) -> 
 
 def _list_rises(entry: KnownFailure, sample: Sample) -> list[tuple[UsualRate, UsualRate]]:
     """Returns pairs of a usual rate and tonight's."""
-    rates = _find_usual_rates(entry, sample)
+    rates = _find_usual_rates(entry, sample) or _find_nearest_rates(entry, sample)
     pairs = [(usual, _measure_again(entry, sample, usual)) for usual in rates]
     if rates and (unrated := _count_runs(entry, _select_unrated_runs(sample, rates))).runs:
         highest = max(rates, key=lambda rate: rate.failed / max(1, rate.runs))
@@ -182,6 +187,18 @@ def _find_usual_rates(entry: KnownFailure, sample: Sample) -> list[UsualRate]:
     setups = _list_fitting_setups(entry, sample)
     setup = sample.setup if sample.setup in setups else next(iter(setups), None)
     return [replace(rate, setup=sample.setup) for rate in entry.rates if rate.setup == setup]
+
+
+def _find_nearest_rates(entry: KnownFailure, sample: Sample) -> list[UsualRate]:
+    """Of equally near setups, it takes that of the highest rate. Strays depend too much on the setup to count."""
+    rates = [rate for rate in entry.rates if not rate.apart_from]
+    words = set(SETUP_WORD.findall(sample.setup))
+
+    def rank(rate: UsualRate) -> tuple[int, float]:
+        return len(words.symmetric_difference(SETUP_WORD.findall(rate.setup))), -rate.failed / max(1, rate.runs)
+
+    nearest = min(rates, key=rank, default=None)
+    return [rate for rate in rates if nearest and rate.setup == nearest.setup]
 
 
 def _keep_longer_name(entry: KnownFailure, sample: Sample) -> Sample:
@@ -218,7 +235,7 @@ def _list_words(setup: str) -> set[str]:
 
 
 def _select_unrated_runs(sample: Sample, rates: Iterable[UsualRate]) -> Sample:
-    own = [rate for rate in rates if rate.setup == sample.setup and not rate.apart_from]
+    own = [rate for rate in rates if not rate.apart_from]
     runs = [(run, count) for run, count in sample.runs if not any(rate.counts_run(run.conditions) for rate in own)]
     return replace(sample, runs=runs)
 

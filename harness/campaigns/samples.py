@@ -1,8 +1,8 @@
 """Sorts a campaign's runs into the samples of `rates.py`.
 
 A mark finds its usual rate by the name of the setup, such as "etcd on local, chaos, load 5, planner 5". So the name
-must change with whatever changes the rate apart from the store, or a new planner could feign a rise. And it must not
-change with the store's nightly build, or no night would have a rate to compare with.
+must change with whatever changes the rate apart from the store, so that each gets a rate of its own. And it must not
+change with the store's nightly build, or no night would have such a rate to compare with.
 
 A row's *peers* are the rows of the matrix that test the same store. The name has a build or a setting only if they
 differ in it. The length of a run is no part of the name, since `rates.py` allows for it.

@@ -16,6 +16,8 @@ from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import campaign_outcome, job_dispatcher, samples
 from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
+from splitbrain.harness.campaigns.history.lives import derive_lives
+from splitbrain.harness.campaigns.history.nights import read_night
 from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.marking import Marker
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
@@ -115,23 +117,46 @@ def test_avoidance_hides_no_rise(tmp_path):
 
 
 @pytest.mark.parametrize("version, name", [("PLANNER_VERSION", "planner 99"), ("GENERATOR_VERSION", "load 99")])
-def test_rate_is_learnt_again_for_a_new_planner_or_load(tmp_path, monkeypatch, version, name):
+@pytest.mark.parametrize("failed, outcome", [(3, "pass"), (40, "violation")])
+def test_new_planner_or_load_is_held_to_the_former_rate(tmp_path, monkeypatch, version, name, failed, outcome):
     run_night(tmp_path, [STALE], faults=("chaos",))
-    mark(tmp_path)
+    former = mark(tmp_path).rates[0].setup
     monkeypatch.setattr(samples, version, 99)
-    report = run_night(tmp_path, [STALE] * 40, faults=("chaos",))
-    assert report.outcome == "pass"
+    report = run_night(tmp_path, [STALE] * failed, faults=("chaos",))
+    assert report.outcome == outcome
     assert name in read_group(report)["warnings"][0]
-    assert mark(tmp_path).rates[-1].failed == 40
+    assert any(former in line for line in read_group(report)["differences"]) == (outcome == "violation")
+    assert len(mark(tmp_path).rates) == 1 + (outcome == "pass"), "only its id accepts a rise"
+    assert mark(tmp_path, report.groups[0].id).rates[-1].failed == failed
+    assert run_night(tmp_path, [STALE] * failed, faults=("chaos",)).outcome == "pass"
 
 
-@pytest.mark.parametrize("version, outcome", [(1, "violation"), (2, "pass")])
-def test_rate_holds_for_one_version_of_the_schedules(tmp_path, version, outcome):
+@pytest.mark.parametrize("faults, outcome", [("kill", "violation"), ("pause", "pass")])
+def test_changed_combination_is_held_to_the_nearest_rate(tmp_path, faults, outcome):
+    run_night(tmp_path, [STALE], faults=("kill",))
+    mark(tmp_path)
+    mark(tmp_path, run_night(tmp_path, [STALE] * 40, faults=("pause",)).groups[0].id)
+    assert run_night(tmp_path, [STALE] * 40, faults=(faults,), concurrency=7).outcome == outcome
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_rate_holds_for_one_version_of_the_schedules(tmp_path, version):
     run_night(tmp_path, [STALE], schedule_version=1)
     assert "version" not in mark(tmp_path).rates[0].setup  # as release 1.2 has named it
-    report = run_night(tmp_path, [STALE] * 40, schedule_version=version)
-    assert report.outcome == outcome
+    report = run_night(tmp_path, [STALE], schedule_version=version)
     assert any("no usual rate" in warning for warning in read_group(report)["warnings"]) == (version == 2)
+
+
+def test_night_records_the_crash_points_of_runs_and_of_failures(tmp_path):
+    def run(plan, *arguments):
+        own = [STALE] * (plan.seed == 1)
+        record = fake.FakeRunner(lambda _: own)(plan, *arguments)
+        sightings = (Sighting(Failure("stale-read/follower", KILL), crash_point="sync 1"),) * len(own)
+        return replace(record, observation=Observation("run", KILL, sightings, crash_points=(f"sync {plan.seed % 2}",)))
+
+    report = fake.run_fake_campaign(tmp_path / "results", run, Campaign("nightly", (Matrix(seeds="1..6"),)))
+    (life,) = derive_lives(tmp_path / "results", [read_night(report.folder)], ()).values()
+    assert life.periods[0].first.rate == (1, 3)
 
 
 @pytest.mark.sampled(every=2)
