@@ -40,7 +40,6 @@ from splitbrain.harness.commands.run_options import (
     list_options_given_on_command_line,
 )
 from splitbrain.harness.commands.terminal_output import (
-    EXIT_INTERRUPTED,
     JsonOption,
     ResultsOption,
     print_json,
@@ -50,9 +49,11 @@ from splitbrain.harness.commands.terminal_output import (
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import copy_spec_with_workloads, parse_cluster_type, record_settings_given_by_user
+from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_validation import require_builtin_store
 from splitbrain.harness.faults.catalog import expand_short_fault_name
+from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, make_progress_reporter
 from splitbrain.harness.util.secrets.references import require_secrets
@@ -67,7 +68,8 @@ a revision, fresh seeds take over. A commit is named only once new runs of it an
 Revisions that do not build or start are skipped. To bisect your own store, give its adapter a `repository`: see
 docs/bisect.md.
 
-Exit status: 0 found, 2 usage error or the ends are not good and bad, 3 interrupted.
+Exit status: 0 the commit is found, 2 usage error or the ends are not good and bad, 3 interrupted, or several commits
+are left, or the suspect may be innocent.
 
 Examples:
   splitbrain bisect --good HEAD~20 --bad HEAD --run latest-violation
@@ -173,7 +175,7 @@ def find_first_bad_commit(
         print_json(result)
     else:
         _print_bisect_result(result)
-    raise typer.Exit(EXIT_INTERRUPTED if result.interrupted else 0)
+    raise typer.Exit(0 if result.is_found else EXIT_STATUS[Outcome.INCONCLUSIVE])
 
 
 def _bisect_failure(good: str, bad: str, run: str, cluster: str, error: float, jobs: int, out: Path) -> BisectResult:

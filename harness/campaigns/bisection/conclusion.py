@@ -51,6 +51,22 @@ class Confirmation(msgspec.Struct):
         return f"fails in {self.failures} of {runs}, {parent_name} in {self.parent_failures} of {self.parent_runs}"
 
 
+class Jump(msgspec.Struct, frozen=True):
+    """A commit that fails far more often than its parent, although the failure is older."""
+
+    commit: str
+    subject: str
+    failures: int
+    runs: int
+    parent_failures: int
+    parent_runs: int
+
+    def describe(self) -> str:
+        own, parent = f"{self.failures} of {self.runs} runs", f"{self.parent_failures} of {self.parent_runs}"
+        label = f"{self.commit[:SHORT_HASH_LENGTH]} ({self.subject})"
+        return f"probably far more frequent since {label}: it fails in {own}, its parent in {parent}"
+
+
 class Answer(msgspec.Struct, frozen=True):
     """What a finished search knows besides its suspects."""
 
@@ -104,6 +120,11 @@ class Conclusion(msgspec.Struct, frozen=True):
         if not answer.has_own_signature:
             parts.append(f"there it has shown only as {join_with_and(answer.other_forms)}, which may be another bug")
         return "; ".join(filter(None, [*parts, self.describe_former_names(), self.reason]))
+
+    def describe_jump(self, jump: Jump | None) -> str:
+        """Returns nothing if the answer is about the same commit."""
+        named = [each.commit for each in self.suspects] if self.state == BisectionState.FOUND else []
+        return jump.describe() if jump and jump.commit not in named else ""
 
     def describe_former_names(self) -> str:
         former = self.answer.former_signatures

@@ -2,7 +2,7 @@
 
 The runs that led to the suspect were chosen because they point at it, and a model has weighed them. Those of the
 confirmation end after that choice, and need no model. It *holds* once chance would seldom put so many of their failures
-into the suspect's runs (Fisher's exact test).
+into the suspect's runs. The search looks after every run, so that takes a sequential test (`_compute_chance`).
 
 That shows only that the suspect fails more often. It may have exposed an older bug, so a parent without a failure must
 also pass so often that a tenth of the suspect's rate would probably have shown. For an error of 1 %, that takes 22 runs
@@ -18,9 +18,11 @@ failure's own signature or the two clearly differ. If neither happens, the answe
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import product
+from operator import itemgetter
 
-from splitbrain.harness.campaigns.bisection.conclusion import Confirmation
+from splitbrain.harness.campaigns.bisection.conclusion import Confirmation, Jump
 from splitbrain.harness.campaigns.bisection.failure_evidence import MAX_HIDDEN_RUNS, FailureEvidence, Tally
 from splitbrain.harness.campaigns.bisection.failure_model import VARYING_RATE_PRIOR
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
@@ -37,6 +39,7 @@ MAX_BATCHES_OF_SECOND_OPINION = 12
 MAX_CHANCE_OF_CONTRADICTION = 0.05
 MAX_FAILURES_IN_OTHER_FORMS = 30
 MAX_CHANCE_OF_MISSING_SIGNATURE = 0.01
+JUMP_FACTOR, MAX_CHANCE_OF_JUMP = 3, 0.01
 
 
 def add_runs(confirmation: Confirmation, commit: str, tally: Tally, *, is_cut: bool) -> None:
@@ -97,6 +100,24 @@ def are_forms_another_bug(evidence: FailureEvidence, suspect: int, bad_end: int)
     return not own and fisher_exact_p_value((0, end_own), (failed, end_failed)) <= MAX_CHANCE_OF_MISSING_SIGNATURE
 
 
+def find_jump(
+    commits: Sequence[CommitEvidence], evidence: FailureEvidence, reproducers: Iterable[str], earlier: Jump | None
+) -> Jump | None:
+    """Returns the clearest one in all runs so far. The `earlier` one stays for as long as it is steep."""
+    first_failed = next((index for index, commit in enumerate(commits) if commit.failures), len(commits))
+    jumps = []
+    for name, index in product(reproducers, range(first_failed + 1, len(commits))):
+        commit, (before, after) = commits[index], evidence.get_tallies(name)[index - 1 : index + 1]
+        is_steep = after.failures * before.judged > JUMP_FACTOR * before.failures * after.judged
+        is_child = not (commit.is_on_branch or commits[index - 1].is_on_branch)
+        if is_steep and is_child and after.failures > 1 and evidence.count_own_signature(index)[0]:
+            chance = _compute_chance((before.failures, after.failures), (before.judged, after.judged))
+            jump = Jump(commit.commit, commit.subject, after.failures, after.judged, before.failures, before.judged)
+            if chance <= MAX_CHANCE_OF_JUMP or (earlier and earlier.commit == commit.commit):
+                jumps.append((chance, jump))
+    return min(jumps, key=itemgetter(0))[1] if jumps else None
+
+
 def has_reuse_misled(index: int, commit: CommitEvidence, evidence: FailureEvidence) -> bool:
     """Returns whether the commit's clean build contradicts the one that had files of another revision."""
     reused = evidence.count_trials(index, (trial for trial in commit.trials if trial.is_reused))
@@ -112,7 +133,16 @@ def has_reuse_misled(index: int, commit: CommitEvidence, evidence: FailureEviden
 def _is_suspect_worse(confirmation: Confirmation, error: float) -> bool:
     failures = confirmation.parent_failures, confirmation.failures
     runs = confirmation.parent_runs, confirmation.runs
-    return all(runs) and fisher_exact_p_value(failures, runs) <= error
+    return _compute_chance(failures, runs) <= error
+
+
+def _compute_chance(failures: tuple[int, int], runs: tuple[int, int]) -> float:
+    """Returns a p-value for a higher rate in the second group, which allows for a look after every run.
+
+    Fisher's exact test gets a new chance after each failure of the first group. So these chances share the error: the
+    one after n failures gets 1 / ((n + 1) * (n + 2)) of it.
+    """
+    return fisher_exact_p_value(failures, runs) * (failures[0] + 1) * (failures[0] + 2) if all(runs) else 1.0
 
 
 def _count_needed_passes(confirmation: Confirmation, error: float) -> int:

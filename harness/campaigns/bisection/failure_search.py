@@ -8,6 +8,7 @@
 
 A failure that is much rarer on the earliest commits that have it is still traced to its origin. If that lies before the
 good end, or is too rare to find, the search *follows the rise*, and names the commit that made the failure frequent.
+Either way, it remembers the *jump* that its runs have shown.
 
 If the adapter reuses builds, one may have had another revision's program. Unless a confirmation on clean builds bears
 their runs out, the search forgets them, and goes on with clean builds.
@@ -311,6 +312,9 @@ class FailureSearch(Search):
         if self._skip_branch_if_base_is_bad():
             self._weigh_evidence()
         self._update_confirmation()
+        if self.state.merge is None:
+            names = (each.name for each in self.reproducers)
+            self.state.jump = confirming.find_jump(self.commits, self._evidence, names, self.state.jump)
         if self._has_reused_builds and self._is_reuse_in_doubt():
             self.state.needs_clean_builds, self.state.follows_rise, self.state.confirmation = True, False, None
             for commit in self.commits:

@@ -189,7 +189,7 @@ class NightSearch:
             reason += f"; {UNFINISHED_REASON}"
         if search.is_finished or not has_runs_left:  # Every later night repeats the record, and needs only the counts.
             commits = [replace(commit, trials=[]) for commit in commits]
-            remembered = SearchState(follows_rise=remembered.follows_rise)
+            remembered = SearchState(follows_rise=remembered.follows_rise, jump=remembered.jump)
         others = {*self.bisection.other_failures, *(self._prefix + name for name in search.other_failures)}
         self.bisection = replace(
             self.bisection,

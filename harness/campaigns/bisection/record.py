@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.campaigns.bisection.conclusion import (
@@ -13,9 +14,9 @@ from splitbrain.harness.campaigns.bisection.conclusion import (
     BisectionState,
     Conclusion,
     Confirmation,
+    Jump,
     Suspect,
     describe_suspects,
-    is_likelier_than_rest,
     list_omitted_commits,
 )
 from splitbrain.harness.campaigns.sightings import GroupStatus
@@ -27,6 +28,8 @@ BISECTIONS_FILE = "bisections.json"
 BISECTIONS_FOLDER = "bisected"  # in a night's folder, for their scenarios and runs
 # The runs of version 1 may have had another revision's program, and counted although they had not tested the failure.
 BISECTION_VERSION = 2
+# What a headline needs to name an unconfirmed suspect. It may reach the commit's author.
+MIN_HEADLINE_PROBABILITY, MIN_HEADLINE_FAILURES = 0.9, 2
 
 
 class Trial(msgspec.Struct, omit_defaults=True):
@@ -73,6 +76,7 @@ class SearchState(msgspec.Struct, omit_defaults=True):
     needs_clean_builds: bool = False
     former_signatures: tuple[str, ...] = ()  # those that were followed before the search entered a merge
     merge: Conclusion | None = None  # the answer so far, while the search is inside that merge
+    jump: Jump | None = None
 
 
 class Bisection(msgspec.Struct, frozen=True):
@@ -140,7 +144,15 @@ class Bisection(msgspec.Struct, frozen=True):
 
     @property
     def has_likely_suspect(self) -> bool:
-        return bool(self.suspects) and is_likelier_than_rest(self.suspects[0].probability)
+        if not self.suspects or self.suspects[0].probability < MIN_HEADLINE_PROBABILITY:
+            return False
+        return bool(self.limit) or self._suspect_runs.failures >= MIN_HEADLINE_FAILURES
+
+    @property
+    def _suspect_runs(self) -> CommitEvidence:
+        suspect = self.suspects[0]
+        own = (each for each in self.commits if each.commit == suspect.commit)
+        return next(own, CommitEvidence(suspect.commit, suspect.subject))
 
     @property
     def omitted_commits(self) -> list[str]:
@@ -149,15 +161,24 @@ class Bisection(msgspec.Struct, frozen=True):
 
     def summarize(self) -> str:
         """Is `describe` for a headline: it does not list the commits that are left."""
+        if self.state == BisectionState.FOUND and self.search.merge:
+            return replace(self, reason="the search goes on inside this merge").describe()
         if self.state != BisectionState.UNFINISHED:
             return self.describe()
+        if jump := self.search.jump:
+            outlook = "more runs must confirm it" if self.is_rise else "the search for its origin goes on"
+            return f"{jump.describe()}; {outlook}"
         if not self.has_likely_suspect:
             return "its commit is not known yet"
-        first, change = self.suspects[0], "more frequent since" if self.is_rise else "since"
-        return f"probably {change} {first.label}: {first.chance} likely, but more runs must confirm it"
+        first, runs, change = self.suspects[0], self._suspect_runs, "more frequent since" if self.is_rise else "since"
+        counts = "" if self.limit else f"it fails in {runs.failures} of {runs.failures + runs.passes} runs; "
+        return f"probably {change} {first.label}: {counts}{first.chance} likely, but more runs must confirm it"
 
     def describe(self) -> str:
         """Returns one line of plain text, which does not name the failure."""
+        return "; ".join(filter(None, [self._describe_state(), self.conclusion.describe_jump(self.search.jump)]))
+
+    def _describe_state(self) -> str:
         commit_range = f"{self.good[:SHORT_HASH_LENGTH]}..{self.bad[:SHORT_HASH_LENGTH]}"
         if self.state == BisectionState.FOUND:
             template = "{} made it more frequent" if self.is_rise else "since {}"

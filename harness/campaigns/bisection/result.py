@@ -7,7 +7,7 @@ import math
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.bisection.conclusion import Answer, BisectionState, describe_suspects
+from splitbrain.harness.campaigns.bisection.conclusion import Answer, BisectionState, Jump, describe_suspects
 from splitbrain.harness.campaigns.bisection.search import Search
 
 
@@ -37,6 +37,8 @@ class BisectResult(msgspec.Struct, frozen=True):
     limit: str = ""  # of the figure that was followed
     other_failures: list[str] = []  # the signatures of further violations, on any commit
     answer: Answer = Answer()
+    is_found: bool = False  # whether the search has ended, and blames one commit
+    jump: Jump | None = None
     command: str = ""  # shows the change that was found
 
 
@@ -71,7 +73,7 @@ def summarize_search(search: Search, *, signature: str = "", limit: str = "") ->
         deed = f"is the first to exceed the limit {limit}" if limit else deed
         message = conclusion.describe_answer(f"{{}} {deed}", search.run_count)
     return BisectResult(
-        message=message,
+        message="; ".join(filter(None, [message, conclusion.describe_jump(search.state.jump)])),
         suspects=suspects,
         certainty=sum(suspect.probability for suspect in suspects),
         runs=search.run_count,
@@ -81,4 +83,6 @@ def summarize_search(search: Search, *, signature: str = "", limit: str = "") ->
         limit=limit,
         other_failures=sorted(search.other_failures),
         answer=conclusion.answer,
+        is_found=search.is_finished and conclusion.culprit is not None,
+        jump=search.state.jump,
     )

@@ -5,10 +5,15 @@ import subprocess
 import sys
 
 import pytest
+import typer
+from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.bisection.result import summarize_search
+from splitbrain.harness.commands import bisect as command
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_bisection import create_repository, run_git
+from tests.support.harness.scripted_search import bisect, fail_from
 
 SERVER = """
 import json, sys, time
@@ -70,6 +75,22 @@ def test_conflicting_options_are_usage_errors(splitbrain, options, message):
     result = splitbrain(*RANGE, *options)
     assert result.returncode == 2
     assert message in result.stderr
+
+
+@pytest.mark.parametrize(
+    "broken, answer, status",
+    [((), {}, 0), (("11",), {}, 3), ((), {"renamed_from": "exit"}, 3), ((), {"has_own_signature": False}, 3)],
+    ids=["found", "one of two", "perhaps renamed", "only in another form"],
+)
+def test_status_is_0_only_if_the_commit_is_found(monkeypatch, broken, answer, status):
+    search = bisect(fail_from(12), broken)
+    conclusion = search.conclude()
+    monkeypatch.setattr(search, "conclude", lambda: replace(conclusion, answer=replace(conclusion.answer, **answer)))
+    monkeypatch.setattr(command, "_bisect_failure", lambda *_: summarize_search(search))
+    monkeypatch.setattr(command, "list_options_given_on_command_line", lambda _: ())
+    with pytest.raises(typer.Exit) as exit_info:
+        command.find_first_bad_commit(None, "good", "bad", run="latest")
+    assert exit_info.value.exit_code == status
 
 
 @pytest.mark.thorough

@@ -7,8 +7,10 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
-from splitbrain.harness.campaigns.bisection.record import CommitEvidence
+from splitbrain.harness.campaigns.bisection import confirmation
+from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Conclusion, Confirmation, Suspect
+from splitbrain.harness.campaigns.bisection.failure_evidence import Tally
+from splitbrain.harness.campaigns.bisection.record import Bisection, CommitEvidence, SearchState
 from splitbrain.harness.campaigns.bisection.reproducers import RealReplays
 from splitbrain.harness.campaigns.bisection.result import summarize_search
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
@@ -41,6 +43,77 @@ def test_answer_states_new_runs_that_chance_does_not_explain(error, parallel):
     assert seen.failures < search.commits[12].failures, "the run that led to the suspect is not among them"
     counts = f"it fails in {seen.failures} of {seen.runs} extra runs, its parent in 0 of {seen.parent_runs}"
     assert summarize_search(search).message == f"12 (Change 12) introduced the failure: {counts}"
+
+
+def does_ever_hold(rng, rate, parent_rate, error):
+    """Looks after each of 300 runs, as the search does."""
+    counts = Confirmation("suspect", "parent", "replay")
+    for _ in range(300):
+        is_suspect = confirmation.is_turn_of_suspect(counts, error, 0, 0)
+        has_failed = rng.random() < (rate if is_suspect else parent_rate)
+        tally = Tally(failures=int(has_failed), passes=int(not has_failed))
+        confirmation.add_runs(counts, "suspect" if is_suspect else "parent", tally, is_cut=False)
+        if confirmation.does_hold(counts, error):
+            return True
+    return False
+
+
+@pytest.mark.parametrize("rate", [0.05, 0.3])
+def test_stated_error_holds_although_the_search_looks_after_every_run(rate):
+    assert sum(does_ever_hold(Random(seed), rate, rate, 0.05) for seed in range(200)) <= 0.05 * 200
+
+
+def test_suspect_that_fails_far_more_often_is_confirmed():
+    assert all(does_ever_hold(Random(seed), 0.6, 0.05, 0.01) for seed in range(20))
+
+
+def store(search):
+    """Returns what a night would record now."""
+    conclusion = search.conclude()
+    fields = {"suspects": conclusion.suspects, "answer": conclusion.answer, "commits": tuple(search.commits)}
+    return Bisection(conclusion.state, "sim", LOST, search=search.state, **fields)
+
+
+def play_jump(parent_failures):
+    search = make_search(script(fail_from(19)))
+    record(search, 0, make_run())
+    for index in (30, 20):
+        record(search, index, *[make_run(LOST)] * 4)
+    record(search, 18, *[make_run()] * 30)
+    record(search, 19, *[make_run()] * (16 - parent_failures), *[make_run(LOST)] * parent_failures)
+    return search
+
+
+def test_headline_keeps_the_commit_that_made_it_frequent_when_its_parent_fails_once():
+    assert store(play_jump(0)).summarize().startswith("probably since 20 (Change 20): it fails in 4 of 4 runs")
+    headline = store(play_jump(1)).summarize()
+    assert "more frequent since 20 (Change 20): it fails in 4 of 4 runs, its parent in 1 of 16" in headline
+    assert "Change 19" not in headline
+    assert "Change 20" not in store(play_jump(10)).summarize()
+
+
+def test_answer_also_names_the_later_commit_that_made_it_frequent():
+    search, run_commit = play_jump(1), fail_at_random(Random(1), lambda index: (index > 19) + 0.1 * (index == 19))
+    search.reproducers[0]._run_commit = lambda commit: run_commit(int(commit))
+    assert list_suspects(finish(search)) == [19]
+    for text in (store(search).describe(), summarize_search(search).message):
+        assert "more frequent since 20 (Change 20)" in text
+
+
+@pytest.mark.parametrize("failures, probability, is_named", [(1, 0.95, False), (2, 0.95, True), (5, 0.77, False)])
+def test_headline_names_no_commit_for_one_failed_run_or_a_weak_suspicion(failures, probability, is_named):
+    commits = CommitEvidence("a", "Good"), CommitEvidence("b", "Guess", failures=failures, passes=3)
+    suspects = (Suspect("b", "Guess", probability),)
+    bisection = Bisection(BisectionState.UNFINISHED, "sim", LOST, suspects=suspects, commits=commits)
+    assert ("Guess" in bisection.summarize()) == is_named
+
+
+def test_headline_names_no_suspect_inside_a_merge():
+    merge = Conclusion(BisectionState.FOUND, (Suspect("m", "Merge", 0.99),))
+    bisection = Bisection(
+        merge.state, "sim", LOST, reason="Guess", suspects=merge.suspects, search=SearchState(merge=merge)
+    )
+    assert ("Guess" in bisection.summarize(), "Guess" in bisection.describe()) == (False, True)
 
 
 def test_progress_says_how_many_passes_the_parent_needs():
