@@ -21,9 +21,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from splitbrain.harness.diagnosis.conditions import omit_secret_settings
 from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, select_failures
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.run_facts import RunFacts
 from splitbrain.harness.reports.stored_run import StoredRun, read_stored_run
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.reports.text.outcome import OUTCOME_LABELS, format_root_cause
@@ -40,7 +42,7 @@ from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
 # The version of the cached rows. Increase it whenever you change how a row is computed from run.json.
-CACHE_VERSION = 5
+CACHE_VERSION = 6
 # The page has this many of the newest runs that passed, and as many of the others. A browser stalls on many more.
 MAX_LISTED_RUNS = 1_000
 UNFINISHED = "unfinished"
@@ -86,9 +88,18 @@ class RunIndexRow(msgspec.Struct, frozen=True, gc=False):
     build_id: str = ""  # the label of the build's identity
     commit: str = ""
     dirty: bool = False
+    settings: str = ""
+    longest_pause_seconds: float | None = None
+    caveats: str = ""
 
 
-_COLUMN_TYPES = {str: pa.string(), int: pa.int64(), float: pa.float64(), bool: pa.bool_()}
+_COLUMN_TYPES: dict[object, pa.DataType] = {
+    str: pa.string(),
+    int: pa.int64(),
+    float: pa.float64(),
+    float | None: pa.float64(),
+    bool: pa.bool_(),
+}
 RUN_SCHEMA = pa.schema([(field.name, _COLUMN_TYPES[field.type]) for field in msgspec.structs.fields(RunIndexRow)])
 
 
@@ -300,7 +311,7 @@ def _read_index_row(folder: Path, results: Path) -> RunIndexRow | None:
         stored, build, problem = StoredRun(), "", f"its run.json is damaged: {error}"
     findings = stored.findings or [Finding(Outcome.INCONCLUSIVE, Check.MESSAGE_ONLY, evidence=problem)]
     report_path, identity = folder / "report.html", stored.identify_tested_build(stored.plan)
-    return RunIndexRow(
+    row = RunIndexRow(
         outcome=str(stored.outcome or UNFINISHED),
         campaign=format_path_as_valid_unicode(folder.parent.name),
         name=format_path_as_valid_unicode(folder.name),
@@ -323,6 +334,18 @@ def _read_index_row(folder: Path, results: Path) -> RunIndexRow | None:
         command=stored.command,
         run=format_path_as_valid_unicode(folder.relative_to(results)),
         link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",
+    )
+    return add_run_details(row, stored, stored.plan.options)
+
+
+def add_run_details(row: RunIndexRow, run: RunFacts, options: Sequence[str]) -> RunIndexRow:
+    """Only an observed run knows the defaults of its settings, and which values chaos has chosen."""
+    settings = omit_secret_settings(run.observation.conditions.settings if run.observation else options)
+    return msgspec.structs.replace(
+        row,
+        settings=", ".join(settings),
+        longest_pause_seconds=run.longest_pause_seconds,
+        caveats="\n".join(run.caveats),
     )
 
 

@@ -79,7 +79,8 @@ def filter_runs(runs: list[RunIndexRow], query: Mapping[str, str]) -> list[RunIn
 
 
 def _contains_all_words(run: RunIndexRow, words: list[str]) -> bool:
-    text = " ".join(map(str, msgspec.structs.astuple(run))).lower()
+    cells = msgspec.structs.astuple(msgspec.structs.replace(run, caveats=""))  # They name what the run did not have.
+    text = " ".join(str(cell) for cell in cells if cell is not None).lower()
     return all(word in text for word in words)
 
 

@@ -30,7 +30,12 @@ from splitbrain.harness.campaigns.failure_groups import (
     read_campaign_summary,
 )
 from splitbrain.harness.campaigns.history.night_counts import count_combinations, summarize_comparisons
-from splitbrain.harness.campaigns.history.seed_table import SEED_SCHEMA, SEED_TABLE_FILE, write_seed_table
+from splitbrain.harness.campaigns.history.seed_table import (
+    OPTIONAL_COLUMNS,
+    SEED_SCHEMA,
+    SEED_TABLE_FILE,
+    write_seed_table,
+)
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, read_campaign_metadata, read_journal
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.migrations.nights import read_markdown_verdict
@@ -108,6 +113,8 @@ def _read_table(path: Path) -> pa.Table | None:
             table = pq.ParquetFile(file).read(use_threads=False)
     except (OSError, pa.ArrowException):
         return None
+    for name in sorted(set(OPTIONAL_COLUMNS).difference(table.column_names)):
+        table = table.append_column(name, pa.nulls(len(table), SEED_SCHEMA.field(name).type))
     return table.select(SEED_SCHEMA.names) if set(table.column_names) >= set(SEED_SCHEMA.names) else None
 
 

@@ -34,7 +34,7 @@ def runs(results: str | Path = "results", *, every_seed: bool = False) -> pd.Dat
 def _add_seeds_of_nights(folders: pa.Table, results: Path) -> pa.Table:
     # These load the whole harness, which a notebook otherwise does not need.
     from splitbrain.harness.campaigns.history.nights import list_night_folders, read_seed_table
-    from splitbrain.harness.campaigns.history.seed_table import SEED_SCHEMA
+    from splitbrain.harness.campaigns.history.seed_table import OPTIONAL_COLUMNS, SEED_SCHEMA
 
     tables = {folder.name: read_seed_table(folder) for folder in list_night_folders(results)}
     if unread := [name for name, table in tables.items() if table is None]:
@@ -46,6 +46,9 @@ def _add_seeds_of_nights(folders: pa.Table, results: Path) -> pa.Table:
     others = folders.filter(pc.invert(pc.is_in(folders["run"], seeds["run"])))
     for name in ("run", "link"):
         seeds = seeds.set_column(SEED_SCHEMA.get_field_index(name), name, folders[name].take(positions).fill_null(""))
+    for name in OPTIONAL_COLUMNS:
+        column = pc.coalesce(seeds[name], folders[name].take(positions))
+        seeds = seeds.set_column(SEED_SCHEMA.get_field_index(name), name, column)
     others = others.append_column("simulated_seconds", pa.nulls(len(others), pa.float64()))
     others = others.append_column("combination", pa.repeat("", len(others)))
     return sort_runs_table(pa.concat_tables([seeds, others]))

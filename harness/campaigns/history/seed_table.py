@@ -20,12 +20,14 @@ from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.diagnosis.conditions import omit_secret_settings
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.run_index import RUN_SCHEMA, RunIndexRow, format_start_time
+from splitbrain.harness.reports.run_index import RUN_SCHEMA, RunIndexRow, add_run_details, format_start_time
 from splitbrain.harness.util.files import write_atomically
 
 SEED_TABLE_FILE = "runs.parquet"
 SEED_SCHEMA = pa.schema([*RUN_SCHEMA, ("simulated_seconds", pa.float64()), ("combination", pa.string())])
+OPTIONAL_COLUMNS = ("settings", "longest_pause_seconds", "caveats")  # The table of an earlier night may lack them.
 ROWS_PER_BATCH = 100_000
 
 
@@ -73,7 +75,7 @@ def _make_index_row(
         run = f"{night_folder.name}/{folder_name}"
         if (night_folder / folder_name / "report.html").is_file():
             link = quote(f"{run}/report.html")
-    return RunIndexRow(
+    index_row = RunIndexRow(
         outcome=row.outcome,
         campaign=night_folder.name,
         name=folder_name,
@@ -97,3 +99,6 @@ def _make_index_row(
         commit=identity.commit,
         dirty=identity.dirty,
     )
+    if cell.in_memory:  # The record is that of many seeds.
+        return msgspec.structs.replace(index_row, settings=", ".join(omit_secret_settings(cell.plan.options)))
+    return add_run_details(index_row, record, cell.plan.options)

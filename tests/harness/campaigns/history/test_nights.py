@@ -1,24 +1,30 @@
 """Tests the reader of the history, and the table of every seed, on nights of this and of an earlier release."""
 
+import json
 import re
 import shutil
 from collections import Counter
 
 import pandas as pd
+import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE
 from splitbrain.harness.campaigns.history import nights
 from splitbrain.harness.campaigns.history.night_counts import NightBuilds, summarize_comparisons
 from splitbrain.harness.campaigns.history.nights import read_earlier_nights, read_night, read_nights
 from splitbrain.harness.campaigns.history.records import name_combinations
+from splitbrain.harness.campaigns.history.seed_table import OPTIONAL_COLUMNS
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, write_campaign_metadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.outcome import Outcome
 from splitbrain.runs import runs
 from tests.support.harness.fake_campaign import (
@@ -162,3 +168,26 @@ def test_name_of_a_commit_is_part_of_a_combination_only_if_it_tells_builds_apart
     assert name_combinations([old]) == name_combinations([new]) == name_combinations([cell])
     assert name_combinations([planted]) != name_combinations([cell])
     assert len(set(name_combinations([old, new, cell, replace(cell, regression=True)]))) == 4
+
+
+@pytest.mark.parametrize("is_of_earlier_release", [False, True])
+def test_seeds_have_their_settings_pause_and_caveats(tmp_path, is_of_earlier_release):
+    def run(*arguments):
+        observation = Observation("run", ConditionSet(settings=("password=***", "snapshot=5")))
+        return replace(FakeRunner()(*arguments), observation=observation, longest_pause_seconds=1.5, caveats=["a", "b"])
+
+    folder = run_fake_campaign(tmp_path, run, Campaign("nightly", (Matrix(seeds="1"),))).folder
+    if is_of_earlier_release:
+        pq.write_table(pq.read_table(folder / "runs.parquet").drop_columns(OPTIONAL_COLUMNS), folder / "runs.parquet")
+        (folder / JOURNAL_FILE).unlink()
+    details = runs(tmp_path, every_seed=True)[list(OPTIONAL_COLUMNS)]
+    assert details.dropna().to_numpy().tolist() == ([] if is_of_earlier_release else [["snapshot=5", 1.5, "a\nb"]])
+    assert len(details) == 1
+
+
+def test_folder_of_a_run_has_its_settings_pause_and_caveats(tmp_path):
+    observation = {"run": "r", "conditions": {"settings": ["snapshot=5"]}}
+    (tmp_path / "runs/r").mkdir(parents=True)
+    stored = {"observation": observation, "longest_pause_seconds": 1.5, "caveats": ["a"]}
+    (tmp_path / "runs/r/run.json").write_text(json.dumps(stored))
+    assert runs(tmp_path)[list(OPTIONAL_COLUMNS)].to_numpy().tolist() == [["snapshot=5", 1.5, "a"]]
