@@ -14,7 +14,7 @@ commit or a condition.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -47,7 +47,7 @@ class SoughtFailure(NamedTuple):
 
 class RunEvidence(NamedTuple):
     sightings: tuple[Sighting, ...] = ()
-    gaps: Collection[Gap] = ()
+    gaps: tuple[Gap, ...] = ()
     avoided: ConditionSet = ConditionSet()
     crash_points: tuple[str, ...] = ()
 

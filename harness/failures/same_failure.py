@@ -66,4 +66,4 @@ def collect_evidence(result: RunResult) -> RunEvidence:
         gaps |= {Gap.CUT_SHORT, Gap.UNCHECKED}.intersection(RunEvidence.of_observation(result.observation).gaps)
     elif any(finding.check in NODE_FAILURE_CHECKS for finding in result.findings):
         gaps.add(Gap.CUT_SHORT)
-    return RunEvidence.of_findings(result.findings, result.symptoms)._replace(gaps=gaps)
+    return RunEvidence.of_findings(result.findings, result.symptoms)._replace(gaps=tuple(sorted(gaps)))
