@@ -319,6 +319,8 @@ class System:
     """Regular expressions for the messages or signatures of the crashes that the store makes by design."""
     reuses_builds: bool
     """Whether `make` starts from another revision's build output. That is safe only if it notices every change."""
+    build_outputs: Sequence[str]
+    """All that a test reads below `source`, as paths or patterns. The cache keeps only these files of a revision."""
 
     # Type checkers compare these methods with their protocols in every adapter. The other protocols are opt-in, because
     # adapters also use names such as `send`, `start` and `transfer` for helpers and for operations of their own.

@@ -309,6 +309,8 @@ class CodeUnderTest(msgspec.Struct, frozen=True):
     custom_faults: tuple[str, ...] = ()
     is_reused: bool = False
     """Whether the build has inherited files from another revision."""
+    outputs_digest: str = ""
+    """Is the same for revisions with identical `build_outputs`, and empty if the adapter names none."""
 
 
 def inspect_code_under_test(
@@ -336,10 +338,12 @@ def inspect_code_under_test(
         adapter_name, choice, print_message, is_image_build=bool(image_id), clean=clean
     )
     is_reused = built is not None and built.is_reused
+    outputs_digest = built.outputs_digest if built else ""
     custom_faults = tuple(loaded.capabilities.custom_faults)
     if loaded.capabilities.compose:
         _, deployment = load_compose_file_and_build_images(choice, loaded.capabilities, image_name, print_message)
-        return CodeUnderTest(_hash_files(loaded.sources, deployment.compute_digest()), custom_faults, is_reused)
+        digest = _hash_files(loaded.sources, deployment.compute_digest())
+        return CodeUnderTest(digest, custom_faults, is_reused, outputs_digest)
     if image_id:
         return CodeUnderTest(_hash_files(loaded.sources, image_id), custom_faults)
     # The hash of the store's sources has the form "TRACKED+UNTRACKED". Use only the first part, which covers the files
@@ -347,7 +351,7 @@ def inspect_code_under_test(
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
     files = [*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)]
-    return CodeUnderTest(_hash_files(files, tracked_digest), custom_faults, is_reused)
+    return CodeUnderTest(_hash_files(files, tracked_digest), custom_faults, is_reused, outputs_digest)
 
 
 def find_and_set_up_adapter(
@@ -461,7 +465,8 @@ def _load_and_build(
     repository = _open_repository(loaded.capabilities, adapter_name)
     make = () if is_image_build else loaded.capabilities.make
     reuse = loaded.capabilities.reuses_builds
-    built = build_store_from_source(repository, build, make, print_message, reuse=reuse, clean=clean)
+    outputs = () if is_image_build else loaded.capabilities.build_outputs
+    built = build_store_from_source(repository, build, make, print_message, reuse=reuse, clean=clean, outputs=outputs)
     choice = msgspec.structs.replace(choice, source=str(built.folder))
     loaded = _load_in_subprocess(choice)
     loaded.settings["facts"] = {**built.metadata, **loaded.settings.get("facts", {})}

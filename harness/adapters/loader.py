@@ -160,6 +160,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     """The absolute path of the store's sources."""
     make: tuple[str, ...] = ()
     reuses_builds: bool = False
+    build_outputs: tuple[str, ...] = ()
     settings: dict[str, Any] = {}
     """The values of the declared settings in this run."""
     settings_with_choices: tuple[str, ...] = ()
@@ -421,6 +422,7 @@ class _OptionalDeclarations(TypedDict):
     log_ignore: list[str]
     expected_crashes: list[str]
     reuses_builds: bool
+    build_outputs: list[str]
     has_local_state: bool
     protocol: ProtocolDeclaration | None
     workload_groups: tuple[tuple[str, ...], ...]
@@ -442,6 +444,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
             "expected_crashes": optional_attributes.read_log_patterns(system, "expected_crashes"),
             "reuses_builds": optional_attributes.read_flag(system, "reuses_builds"),
+            "build_outputs": optional_attributes.read_build_outputs(system),
             "has_local_state": optional_attributes.has_method_with_node_argument(system, "local_state"),
             "protocol": read_protocol_declaration(system),
             "workload_groups": getattr(system, "_workload_groups", ()),

@@ -29,6 +29,7 @@ EXPECTED_SHAPES: dict[str, tuple[tuple[type, ...], str]] = {
     "expected_crashes": ((list, tuple), 'a list of regular expressions such as ["panic: cannot sync"]'),
     "custom_faults": ((Mapping,), 'a dict from names to subclasses of CustomFault, such as {"reshard": Reshard}'),
     "reuses_builds": ((bool,), "True or False"),
+    "build_outputs": ((list, tuple), 'a list of paths such as ["target/release/my-store", "config/*.toml"]'),
 }
 MAY_HARM_BYSTANDERS = (
     "they may harm other users of the cluster; to send them, list them in the adapter's external_requests"
@@ -56,6 +57,16 @@ def _read_declaration(adapter: System, name: str) -> Any:
 
 def read_flag(adapter: System, name: str) -> bool:
     return bool(_read_declaration(adapter, name))
+
+
+def read_build_outputs(adapter: System) -> list[str]:
+    outputs = list(_read_declaration(adapter, "build_outputs") or ())
+    for output in outputs:
+        if not isinstance(output, str) or not output or output.startswith("/"):
+            raise DeclarationError(f"build_outputs has {output!r}; it must list paths from `repository`, as strings")
+    if outputs and not adapter.repository:
+        raise DeclarationError("build_outputs needs the attribute `repository`")
+    return outputs
 
 
 def read_candidate_values_of_random_settings(

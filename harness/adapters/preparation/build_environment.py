@@ -52,19 +52,19 @@ def make_revision_environment(folder: Path) -> dict[str, str]:
     return environment
 
 
-def _find_cargo_home() -> Path:
+def find_cargo_home() -> Path:
     return Path(os.environ.get("CARGO_HOME") or os.path.expanduser("~/.cargo"))  # noqa: PTH111 - it never raises
 
 
 def _resolve_folder(value: str, base: Path, workspace: Path) -> Path:
     """Also expands cargo's placeholders."""
-    value = value.replace("{workspace-root}", str(workspace)).replace("{cargo-cache-home}", str(_find_cargo_home()))
+    value = value.replace("{workspace-root}", str(workspace)).replace("{cargo-cache-home}", str(find_cargo_home()))
     return (base / value).resolve()
 
 
 def _find_cargo_folder(folder: Path, key: str) -> Path | None:
     """Returns the folder that cargo's configuration files name as `build.KEY`, for a build in `folder`."""
-    for place in (*(each / ".cargo" for each in (folder, *folder.parents)), _find_cargo_home()):
+    for place in (*(each / ".cargo" for each in (folder, *folder.parents)), find_cargo_home()):
         for file, config in (*_read_cargo_configs(place / "config"), *_read_cargo_configs(place / "config.toml")):
             if value := config.get("build", {}).get(key):
                 return _resolve_folder(value, file.parent.parent, folder)

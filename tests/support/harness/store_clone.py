@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -45,7 +46,7 @@ def ignore_message(_message: str) -> None:
     pass
 
 
-def build(store: Repository, revision: str = "HEAD", make: Sequence[str] = MAKE, **options: bool) -> BuiltSources:
+def build(store: Repository, revision: str = "HEAD", make: Sequence[str] = MAKE, **options: Any) -> BuiltSources:
     """Without a revision, builds the working tree."""
     return build_store_from_source(store, revision and f"git:{revision}", make, ignore_message, **options)
 

@@ -7,10 +7,12 @@ says when it was last used. Each built revision has an entry, and each store has
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
 import stat
+import tempfile
 import weakref
 from collections.abc import Callable
 from pathlib import Path
@@ -23,9 +25,13 @@ from splitbrain.harness.util.programs import is_program
 ROOT_CACHE_FOLDER = Path("/var/cache")
 BUILDS_FOLDER = "store-builds"
 BUILT_MARKER = "built"
+DIGEST_FILE = "outputs-digest"
 SIZE_VARIABLE = "SPLITBRAIN_BUILD_CACHE_GB"
 DEFAULT_SIZE_GB = 5.0
 MIN_KEPT_REVISIONS = 2  # Comparisons and bisections run two builds in turns, however large they are.
+MIN_FREE_BYTES = 10**9  # A tool that has filled the disk deletes its unfinished files.
+MIN_FREE_INODES = 1000
+QUOTA_PROBE_BYTES = 2**26
 
 
 class CacheEntry:
@@ -47,7 +53,16 @@ class CacheEntry:
             return False
         return all((self.clone / os.fsdecode(program)).exists() for program in programs)
 
-    def mark_as_built(self) -> None:
+    @property
+    def outputs_digest(self) -> str:
+        try:
+            return (self.folder / DIGEST_FILE).read_text(encoding="ascii")
+        except FileNotFoundError:
+            return ""
+
+    def mark_as_built(self, outputs_digest: str = "") -> None:
+        if outputs_digest:
+            (self.folder / DIGEST_FILE).write_text(outputs_digest, encoding="ascii")
         files = (Path(parent, name) for parent, _, names in os.walk(self.clone) for name in names)
         programs = filter(is_program, files)
         self._built_marker.write_bytes(b"\0".join(bytes(path.relative_to(self.clone)) for path in programs))
@@ -84,6 +99,20 @@ class BuildCache:
     def remove_revision(self, name: str) -> None:
         """One that is in use stays for now."""
         _remove_unless_locked(self._revisions / name)
+
+    def is_short_of_space(self) -> bool:
+        """Also looks where builds keep their temporary files and downloads."""
+        for folder in (self._root, tempfile.gettempdir(), os.environ.get("HOME", "")):
+            with contextlib.suppress(OSError):
+                disk = os.statvfs(folder)
+                if disk.f_bavail * disk.f_frsize < MIN_FREE_BYTES or disk.f_favail < MIN_FREE_INODES < disk.f_files:
+                    return True
+        try:  # `statvfs` knows nothing of quotas.
+            with tempfile.TemporaryFile(dir=self._root) as probe:
+                os.posix_fallocate(probe.fileno(), 0, QUOTA_PROBE_BYTES)
+        except OSError as error:
+            return error.errno in {errno.ENOSPC, errno.EDQUOT}
+        return False
 
     def evict(self) -> None:
         revisions, workspaces = _list_latest_first(self._revisions), _list_latest_first(self._workspaces)
@@ -134,6 +163,7 @@ def _remove_unless_locked(entry: Path) -> bool:
             # The marker goes first, since a part of a build must not count as built. The lock file goes last, since
             # another process may fill the entry again as soon as it is gone.
             (entry / BUILT_MARKER).unlink(missing_ok=True)
+            (entry / DIGEST_FILE).unlink(missing_ok=True)
             for folder in filter(Path.is_dir, list(entry.iterdir())):
                 remove_folder(folder)
             (entry / LOCK_FILE_NAME).unlink()

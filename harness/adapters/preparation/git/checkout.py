@@ -1,22 +1,29 @@
 """Checks out a revision in a clone of Splitbrain's own, which borrows the objects of the user's clone.
 
 What the user's clone lacks is fetched from its remotes into our clone: files that a partial clone has left out, those
-in Git LFS, and submodules.
+in Git LFS, and submodules. If that fails, a revision may do without what the user's working tree does without.
 """
 
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+from splitbrain.harness.adapters.preparation.build_environment import GIT_HOOK_VARIABLES
+from splitbrain.harness.adapters.preparation.git.build_cache import remove_folder
 from splitbrain.harness.adapters.preparation.git.repository import Repository, run_git_in
+from splitbrain.harness.cluster import ClusterError
 
 REMOTE_SETTINGS = r"^remote\..*\.(url|promisor|partialclonefilter)$"
 # These may hold credentials. So git gets them in its environment, and they are not saved in the cache.
-ACCESS_SETTINGS = r"^(http|credential|url|protocol|filter\.lfs)\.|^core\.sshcommand$|^lfs\.(url$|fetch|.*\.access$)"
+ACCESS_SETTINGS = r"^(http|credential|url|protocol|filter)\.|^core\.sshcommand$|^lfs\.(url$|fetch|.*\.access$)"
+FILTER_COMMAND = re.compile(r"filter\.(?!lfs\.).+\.(clean|smudge|process)")
+LFS_POINTER_START = b"version https://git-lfs.github.com/spec/"
 SUBMODULE_MODE = "160000"
 
 
@@ -34,6 +41,7 @@ class BorrowingClone:
         self._borrow_objects()
         self._copy_refs()
         self._copy_remotes()
+        self._copy_attributes()
 
     def run_git(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         return run_git_in(self._folder, words, self._variables, check=check)
@@ -42,6 +50,7 @@ class BorrowingClone:
         """Rewrites only the files that differ, and removes all others that git does not ignore."""
         self.run_git("checkout", "--quiet", "--force", "--no-recurse-submodules", "--detach", commit)
         self.run_git("clean", "--quiet", "-ffd")
+        self._pull_lfs_files(print_message)
         for path, submodule_commit in self._list_submodules().items():
             self.run_git("submodule", "--quiet", "init", "--", path)
             users_copy = Repository(self._source.folder / path, self._source.project_name)
@@ -50,15 +59,53 @@ class BorrowingClone:
                 continue
             print_message(f"fetching the submodule {path} of revision {commit[:12]}")
             self.run_git("submodule", "--quiet", "sync", "--recursive", "--", path)
+            self._fetch_submodule(path, print_message)
+
+    def _fetch_submodule(self, path: str, print_message: Callable[[str], None]) -> None:
+        try:
             self.run_git("submodule", "--quiet", "update", "--init", "--recursive", "--force", "--checkout", "--", path)
+        except ClusterError:
+            entry = self._source.run_git_for_paths("ls-files", "--stage", "--", f":(literal){path}").stdout
+            if not entry.startswith(SUBMODULE_MODE) or (self._source.folder / path / ".git").exists():
+                raise
+            print_message(f"the submodule {path} cannot be fetched; it stays empty, as in your clone")
+            remove_folder(self._folder / path)
+            (self._folder / path).mkdir()
+
+    def _pull_lfs_files(self, print_message: Callable[[str], None]) -> None:
+        """The user may have told git not to fetch them during a checkout."""
+        paths = self.run_git("ls-files", "-z", "--", ":(attr:filter=lfs)").stdout.split("\0")
+        pointers = [path for path in paths if _is_lfs_pointer(self._folder / path)]
+        if not pointers:
+            return
+        try:
+            self.run_git("lfs", "pull")
+        except ClusterError:
+            missing = [path for path in pointers if _is_lfs_pointer(self._folder / path)]
+            if not all(_is_lfs_pointer(self._source.folder / path) for path in missing):
+                raise
+            print_message("some files cannot be fetched from Git LFS; they stay pointers, as in your clone")
 
     def _pass_access_settings(self) -> dict[str, str]:
         count = int(os.environ.get("GIT_CONFIG_COUNT") or 0)
         variables: dict[str, str] = {}
         for key, value in self._read_source_settings(ACCESS_SETTINGS):
-            variables |= {f"GIT_CONFIG_KEY_{count}": key, f"GIT_CONFIG_VALUE_{count}": value}
+            setting = self._wrap_filter(key, value) if value and FILTER_COMMAND.fullmatch(key) else value
+            variables |= {f"GIT_CONFIG_KEY_{count}": key, f"GIT_CONFIG_VALUE_{count}": setting}
             count += 1
         return variables | {"GIT_CONFIG_COUNT": str(count)}
+
+    def _wrap_filter(self, key: str, command: str) -> str:
+        """Makes a filter run in the user's clone, where it has its scripts and keys, as those of git-crypt."""
+        folder = shlex.quote(str(self._source.folder))
+        if not key.endswith(".process"):  # In the others, git expands %f.
+            folder = folder.replace("%", "%%")
+        return f"cd {folder} || exit; unset {' '.join(sorted(GIT_HOOK_VARIABLES))}; {command}"
+
+    def _copy_attributes(self) -> None:
+        attributes = self._source.find_path("--git-path", "info/attributes")
+        (self._git_folder / "info").mkdir(exist_ok=True)
+        (self._git_folder / "info/attributes").write_bytes(attributes.read_bytes() if attributes.exists() else b"")
 
     def _read_source_settings(self, pattern: str) -> list[tuple[str, str]]:
         words = ("config", "--local", "--includes", "-z", "--get-regexp", pattern)
@@ -107,6 +154,13 @@ class BorrowingClone:
 def _parse_settings(output: str) -> list[tuple[str, str]]:
     entries = (entry.partition("\n") for entry in output.split("\0") if entry)
     return [(key, value if has_value else "true") for key, has_value, value in entries]
+
+
+def _is_lfs_pointer(file: Path) -> bool:
+    if not file.is_file():
+        return False
+    with file.open("rb") as stream:
+        return stream.read(len(LFS_POINTER_START)) == LFS_POINTER_START
 
 
 def _has_commit(submodule: Repository, commit: str) -> bool:

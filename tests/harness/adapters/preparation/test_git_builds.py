@@ -13,7 +13,12 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, inspect_code_under_test
 from splitbrain.harness.adapters.preparation.git import build_cache
-from splitbrain.harness.adapters.preparation.git_builds import FullDiskError, Repository, build_store_from_source
+from splitbrain.harness.adapters.preparation.git_builds import (
+    BuildError,
+    FullDiskError,
+    Repository,
+    build_store_from_source,
+)
 from splitbrain.harness.cache_directory import MAX_CACHED_BUILDS
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError
@@ -340,7 +345,36 @@ def test_an_invalid_size_limit_is_rejected(store, monkeypatch):
 
 
 @pytest.mark.parametrize("reuse", [False, True])
-def test_a_full_disk_is_not_the_fault_of_the_revision(store, tmp_path, reuse):
+def test_a_full_disk_is_not_the_fault_of_the_revision(store, tmp_path, monkeypatch, reuse):
+    monkeypatch.setattr(build_cache, "MIN_FREE_BYTES", 2**62)
     with pytest.raises(FullDiskError, match="the disk is full"):
         build(store, make=["sh", "-c", "LC_ALL=C cat name > /dev/full; seq 100; exit 1"], reuse=reuse)
     assert not list(tmp_path.glob("cache/**/name"))
+
+
+def test_the_words_of_a_full_disk_do_not_excuse_a_revision(store, monkeypatch):
+    for name, value in {"MIN_FREE_BYTES": 0, "MIN_FREE_INODES": 0, "QUOTA_PROBE_BYTES": 1}.items():
+        monkeypatch.setattr(build_cache, name, value, raising=False)
+    with pytest.raises(BuildError):
+        build(store, make=["sh", "-c", "echo 'main.c:1: fail(No space left on device)'; exit 1"])
+
+
+@pytest.mark.parametrize("reuse", [False, True])
+@pytest.mark.parametrize("name, expected", [("CFLAGS", "new\n"), ("RUSTFLAGS", "new\n"), ("MAKEFLAGS", "old\n")])
+def test_other_flags_give_another_build(store, monkeypatch, name, expected, reuse):
+    make = ["sh", "-c", f"test -e program || echo ${name} > program"]
+    monkeypatch.setenv(name, "old")
+    build(store, make=make, reuse=reuse)
+    monkeypatch.setenv(name, "new")
+    assert read_program(build(store, make=make, reuse=reuse)) == expected
+
+
+def test_another_compiler_gives_another_build(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    builds = []
+    for version in ("1", "2", "1"):
+        (tmp_path / "cc").write_text(f"#!/bin/sh\necho {version}")
+        (tmp_path / "cc").chmod(0o755)
+        builds.append(build(store, make=["sh", "-c", "cc > program"]))
+    assert list(map(read_program, builds)) == ["1\n", "2\n", "1\n"]
+    assert builds[0].folder == builds[2].folder

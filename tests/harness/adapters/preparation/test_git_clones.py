@@ -192,3 +192,45 @@ def test_marks_and_regression_tests_are_no_changes(store, library):
     for name in (ISSUE_FILE, REPORT_FILE, "test_lost_update.py", "../library/__pycache__/adapter.pyc"):
         write(store.folder / "lost-update" / name)
     assert build(store, "").metadata == before
+
+
+@pytest.mark.parametrize("is_in_use", [False, True])
+def test_a_submodule_out_of_reach_is_left_out_only_if_the_user_does_without_it(store, library, is_in_use):
+    clone = clone_store(store)
+    if is_in_use:
+        run_git(clone.folder / "library", "init", "-q")
+    shutil.rmtree(library)
+    if is_in_use:
+        with pytest.raises(ClusterError, match="git submodule failed"):
+            build(clone)
+    else:
+        assert read_program(build(clone)) == "with a submodule"
+
+
+@pytest.mark.skipif(not shutil.which("git-lfs"), reason="needs git-lfs")
+@pytest.mark.slow
+@pytest.mark.parametrize("by_variable", [False, True])
+def test_files_in_lfs_are_fetched_although_checkouts_skip_them(store, monkeypatch, by_variable):
+    run_git(store.folder, "lfs", "install", "--local", *([] if by_variable else ["--skip-smudge"]))
+    monkeypatch.setenv("GIT_LFS_SKIP_SMUDGE", str(int(by_variable)))
+    run_git(store.folder, "lfs", "track", "name")
+    commit_change(store.folder, "second")
+    assert read_program(build(store)) == "second"
+
+    commit_change(store.folder, "third")
+    shutil.rmtree(store.folder.parent / ".git/lfs/objects")
+    with pytest.raises(ClusterError, match="git lfs failed"):
+        build(store)
+    (store.folder / "name").write_text(run_git(store.folder, "show", "HEAD:./name"))
+    assert read_program(build(store)).startswith("version ")
+
+
+@pytest.mark.parametrize("attributes", [".gitattributes", ".git/info/attributes"])
+def test_a_filter_of_the_clone_decodes_the_files_with_its_key(store, attributes):
+    write(store.folder.parent / attributes, "name filter=rot\n")
+    write(store.folder.parent / ".git/key", "n-za-m")
+    for direction in ("clean", "smudge"):
+        run_git(store.folder, "config", f"filter.rot.{direction}", 'tr a-z "$(cat "$(git rev-parse --git-dir)/key")"')
+    commit_change(store.folder, "second")
+    assert run_git(store.folder, "show", "HEAD:./name") == "frpbaq"
+    assert read_program(build(store)) == "second"
