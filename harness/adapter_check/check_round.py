@@ -14,13 +14,13 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     NodeCrashedError,
     NoResponseError,
 )
+from splitbrain.harness.adapter_check.declared_methods import list_operation_methods
 from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
 from splitbrain.harness.adapters.clients.adapter_bugs import IGNORED_HTTP_ERROR
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.record.client_errors import CAS_REJECTIONS
 from splitbrain.harness.util.errors import HostError
-from splitbrain.workloads.catalog import WORKLOADS
 
 # If an operation in a check step fails, the step is tried at least this many times. A single failure proves little,
 # because on a busy machine the store may be electing a new leader.
@@ -50,6 +50,7 @@ class ClusterCheckResult(msgspec.Struct):
     These steps may have skipped the adapter method that seemed broken.
     """
     command: list[str] = []
+    called_methods: set[str] = set()
     is_complete: bool = False
 
 
@@ -98,7 +99,7 @@ def run_adapter_check_steps(
 
 def _find_misspelled_methods(methods: Sequence[str]) -> list[str]:
     """Returns a note for each adapter method whose name looks like a misspelling of an unimplemented operation."""
-    operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
+    operations = list_operation_methods()
     notes = []
     for method in sorted(set(methods) - operations - {"ready"}):
         if matches := get_close_matches(method, operations - set(methods), n=1, cutoff=0.8):

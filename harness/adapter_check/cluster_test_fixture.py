@@ -127,6 +127,17 @@ class CheckFixture:
         self._serving_node_by_key: dict[str, str] = {}
         self._home_and_worker_by_op: dict[str, tuple[str, int]] = {}
         self._results: dict[str, ClientResult] = {}
+        self._called_operations: set[str] = set()
+        self._nodes_that_may_exit: set[str] = set()
+
+    @property
+    def called_methods(self) -> set[str]:
+        return self._called_operations | self.cluster.client_processes.called_methods
+
+    def allow_exits(self, node: str) -> None:
+        """The node is then restarted whenever it exits, as in a run."""
+        self._nodes_that_may_exit.add(node)
+        self.cluster.enable_automatic_restarts()
 
     @property
     def skipped_requests(self) -> list[str]:
@@ -224,6 +235,7 @@ class CheckFixture:
             keys_hold_lists=key in self._list_keys,
             stop_at_refusal=stop_at_refusal,
         )
+        self._called_operations.add(f.replace("-", "_"))
         self.cluster.submit(request)
         return op_id
 
@@ -321,6 +333,8 @@ class CheckFixture:
                     self._idle_workers[home].add(worker)
                     self._results[report.op] = _combine_attempts(report.attempts)
                 elif isinstance(report, NodeEvent) and report.kind == EventKind.PROCESS_EXITED:
+                    if report.node in self._nodes_that_may_exit:
+                        continue
                     output = summarize_node_output(report.fields) or "it wrote nothing"
                     raise NodeCrashedError(
                         f"{report.node} exited unexpectedly (exit {report.fields['code']}); {output}"

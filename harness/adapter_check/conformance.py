@@ -29,6 +29,7 @@ from splitbrain.harness.adapter_check.confirmation import (
     StepGroupResult,
     run_checks_and_confirm_findings,
 )
+from splitbrain.harness.adapter_check.declared_methods import list_declared_methods
 from splitbrain.harness.adapter_check.findings import AdapterFinding
 from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps
 from splitbrain.harness.adapters.catalog import PreparedAdapter
@@ -83,6 +84,8 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
     """The user's `--set` options for this check, each as "NAME=VALUE"."""
     is_complete: bool = True
     """False if the check could not finish, because the store crashed, did not respond, or kept failing in new ways."""
+    uncalled_methods: list[str] = []
+    """The methods that a run may call, and that this check has not."""
 
     @property
     def has_passed(self) -> bool:
@@ -148,6 +151,7 @@ def run_adapter_check(
         )
     confirmed = {method: _excuse_adapter(finding, adapter) for method, finding in confirmed.items()}
     steps_run = {description for result in all_results for description in result.steps_run}
+    called_methods = {method for result in all_results for method in result.called_methods}
     return AdapterCheckResult(
         findings=[finding for finding in confirmed.values() if not finding.is_warning],
         notes=list(dict.fromkeys(notes)),
@@ -160,6 +164,7 @@ def run_adapter_check(
         nodes=node_count,
         settings=adapter.choice.options,
         is_complete=is_complete,
+        uncalled_methods=sorted(list_declared_methods(adapter.capabilities) - called_methods),
     )
 
 
@@ -246,6 +251,7 @@ def _run_on_new_cluster(
         fixture = CheckFixture(cluster, cancelled)
         result = run_adapter_check_steps(fixture, print_message, steps, confirmed_findings)
         result.command = fixture.fetch_start_command()
+        result.called_methods = fixture.called_methods
         if not fixture.network and any(step.tests_client for step in steps):
             reason = cluster.backend.no_network_reason or cluster.backend.no_routes_reason
             reason = reason or "single responses can be dropped only on a local cluster"

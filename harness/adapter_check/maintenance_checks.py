@@ -25,7 +25,7 @@ FIX_ACTION_ADVICE = "Fix the method, or remove it from `maintenance`"
 def check_maintenance_actions(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that each maintenance action, such as compaction, works on some node and leaves the data unchanged."""
     for action in fixture.capabilities.maintenance:
-        samples = _write_sample_data(fixture)
+        samples = write_sample_data(fixture)
         _check_action_completes(fixture, collector, action)
         for read, key, expected in samples:
             actual = _read_after_recovery(fixture, read, key, expected)
@@ -38,7 +38,7 @@ def check_maintenance_actions(fixture: CheckFixture, collector: FindingCollector
                 collector.add_finding(action, problem, advice, "the store loses data during this action")
 
 
-def _write_sample_data(fixture: CheckFixture) -> list[tuple[str, str, object]]:
+def write_sample_data(fixture: CheckFixture) -> list[tuple[str, str, object]]:
     """Writes one register and one list, if the adapter supports them.
 
     Returns (name of the read method, key, expected value) for each.
@@ -91,7 +91,7 @@ def check_local_state_has_written_keys(fixture: CheckFixture, collector: Finding
     Each node gets some time to catch up. A problem only adds a note to the report and does not fail the adapter,
     because a node that lacks a key may be a bug of the store, which the run should judge.
     """
-    keys = {key for _, key, _ in _write_sample_data(fixture)}
+    keys = {key for _, key, _ in write_sample_data(fixture)}
     operator = fixture.cluster.context.admin
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
     for node in fixture.nodes:

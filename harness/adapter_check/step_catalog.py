@@ -7,10 +7,17 @@ from functools import partial
 
 import msgspec
 
-from splitbrain.harness.adapter_check import lost_response_checks, maintenance_checks, outage_checks, value_checks
+from splitbrain.harness.adapter_check import (
+    lost_response_checks,
+    maintenance_checks,
+    operator_checks,
+    outage_checks,
+    value_checks,
+)
 from splitbrain.harness.adapter_check.cluster_test_fixture import (
     CheckFixture,
 )
+from splitbrain.harness.adapter_check.declared_methods import list_operation_methods
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.operation_result_checks import (
     check_operation_results,
@@ -44,23 +51,31 @@ def _has_registers_or_lists(fixture: CheckFixture) -> bool:
 
 
 def list_steps() -> list[CheckStep]:
+    return [*_list_essential_steps(), *_OPERATOR_STEPS]
+
+
+def _list_essential_steps() -> list[CheckStep]:
     checks = dict.fromkeys(check for workload in WORKLOADS.values() for check in workload.adapter_checks)
     workload_steps = [CheckStep(check.description, check.run, check.required_methods) for check in checks]
     return [*_BASIC_STEPS, *workload_steps, *_GENERAL_STEPS]
 
 
 def list_steps_before_run(capabilities: AdapterCapabilities) -> list[CheckStep]:
-    """Leaves out the tests of the client if all of it is one of Splitbrain's protocol clients."""
+    """Leaves out the tests of the client if all of it is one of Splitbrain's protocol clients.
+
+    It also leaves out the operator's requests, which take long, and which the run may never send.
+    """
+    steps = _list_essential_steps()
     inherited = capabilities.protocol.inherited_methods if capabilities.protocol else ()
-    operations = {workload.asked(kind).replace("-", "_") for workload in WORKLOADS.values() for kind in workload.kinds}
+    operations = list_operation_methods()
     if not inherited or not operations.intersection(capabilities.methods).issubset(inherited):
-        return list_steps()
+        return steps
     if capabilities.compose and not (
         capabilities.has_leader or capabilities.has_local_state or capabilities.maintenance
     ):
         return []  # Not even `command` is the adapter's own.
     # As one group, the steps need only one cluster.
-    return [msgspec.structs.replace(step, is_disruptive=True) for step in list_steps() if not step.tests_client]
+    return [msgspec.structs.replace(step, is_disruptive=True) for step in steps if not step.tests_client]
 
 
 # These come first, because most other steps rely on registers or lists.
@@ -142,4 +157,13 @@ _GENERAL_STEPS = (
         min_nodes=2,
     ),
     CheckStep("killing all nodes", outage_checks.check_restart_of_all_nodes, is_disruptive=True, tests_client=False),
+)
+# These come last, because a change of members may leave the cluster with fewer nodes.
+_OPERATOR_STEPS = tuple(
+    CheckStep(description, check, methods, applies_to=operator_checks.find_operated_role, tests_client=False)
+    for description, check, methods in (
+        ("asking for a snapshot", operator_checks.check_snapshot, ("take_snapshot",)),
+        ("transferring the leadership", operator_checks.check_transfer, ("is_leader", "transfer_leadership")),
+        ("changing the members", operator_checks.check_membership, ("is_leader", "cluster_members", "change_members")),
+    )
 )

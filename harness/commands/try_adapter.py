@@ -29,12 +29,13 @@ from splitbrain.harness.util.text import format_count
 HELP = """Check that an adapter would not blame a correct store.
 
 The command starts a cluster, drops responses, partitions clients and nodes, and kills all nodes. It then compares what
-the adapter reported with what really happened. `run --system` makes the same check before the first run with a new
-version of an adapter.
+the adapter reported with what really happened. It also sends an operator's requests, and lists the methods that it
+could not call. `run --system` makes the check, without those requests, before the first run with a new version of an
+adapter.
 
-`wrong` marks a result that only a bug in the adapter can explain. `run` rejects such an adapter, unless you pass
---skip-adapter-check. `unclear` marks a result that a broken store could explain too, or a check that could not finish.
-`run` then continues, and tests the store.
+`wrong` marks a result that only a bug in the adapter can explain. If its own check finds one, `run` rejects the
+adapter, unless you pass --skip-adapter-check. `unclear` marks a result that a broken store could explain too, or a
+check that could not finish. `run` then continues, and tests the store.
 
 Exit status: 0 the adapter may be right, 2 usage error, 4 the adapter is wrong or the nodes did not start.
 
@@ -110,6 +111,8 @@ def _print_adapter_check_details(result: AdapterCheckResult) -> None:
         console.print(f"[yellow]unclear[/]  {escape(message)}")
     for note in result.notes:
         console.print(f"[yellow]note[/]     {escape(note)}")
+    if result.uncalled_methods:
+        print_plain(f"untried  the check has not called {', '.join(result.uncalled_methods)}")
     if result.failover_seconds:
         print_plain(
             f"failover a new leader took {result.failover_seconds:g} s, so the time scale is"

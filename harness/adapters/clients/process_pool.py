@@ -287,6 +287,7 @@ class ClientProcesses:
         The harness's polling thread reads the results of operations from the processes, and calls `on_completion` for
         each. `watch_fd` is the function that registers a process's output pipe with that thread.
         """
+        self.called_methods: set[str] = set()  # by `call_adapter`
         self._processes: dict[str, ClientProcess] = {}
         self._unwatch_callbacks = []
         client_nodes = [node for node in nodes if node.serves_clients]
@@ -319,6 +320,7 @@ class ClientProcesses:
 
         Raises `AdapterError` if the method fails.
         """
+        self.called_methods.add(method)
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 
     def start_polling_nodes(self, nodes: Sequence[str]) -> None:

@@ -67,12 +67,12 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
             deleted_file_count = reconfiguration.deleted_file_count
             if not node.is_retired:
                 with lifecycle.steps.record_restart(node.name):
-                    deleted_file_count = _restart_with_empty_disk(ctx, node)
+                    deleted_file_count = restart_with_empty_disk(ctx, node)
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, **removal_evidence, files_gone=deleted_file_count)
         lifecycle.wait_for_heal_request()
 
 
-def _restart_with_empty_disk(ctx: FaultContext, node: ClusterNode) -> int:
+def restart_with_empty_disk(ctx: FaultContext, node: ClusterNode) -> int:
     """Wipes the node's data and restarts it, ready to join the cluster. Returns the number of deleted files."""
     program = ctx.get_program(node.name, JOINING_NODE)
     with node.kill_then_restart():

@@ -172,7 +172,9 @@ def test_the_correct_adapter_passes_all_applicable_steps() -> None:
     not_applicable = select_steps(
         *("watching", "trying all other", "reading the local state", "calling the maintenance"),
         *("trying requests on ordered", "trying a lease", "trying a time to live", "reading through another node"),
+        *("asking for a snapshot", "transferring", "changing the members"),
     )
+    assert not result.uncalled_methods
     assert result.steps_run == [step.description for step in list_steps() if step not in not_applicable]
 
 

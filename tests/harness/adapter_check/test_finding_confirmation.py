@@ -41,7 +41,7 @@ class IdleCluster:
         self.topology = adapter.capabilities.describe_topology(("n1", "n2", "n3"))
         self.backend = SimpleNamespace(network=None, list_caveats=list, no_network_reason="this cluster has no network")
         self.overrun_error = None
-        self.client_processes = SimpleNamespace(call_adapter=lambda *_, **__: ["my-store"])
+        self.client_processes = SimpleNamespace(called_methods=set(), call_adapter=lambda *_, **__: ["my-store"])
         self._reports = reports
         self._seconds = itertools.count()
         (folder / "nodes").mkdir()
