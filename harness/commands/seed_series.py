@@ -74,7 +74,16 @@ class SeedSeries:
         report: ReportPolicy = True if may_be_last or not self.has_budget else "unless-pass"
         earlier = self.runs.results
         stops = should_stop_at_anomaly(result.observation for result in earlier)
-        return run_plan(spec, progress, sys.argv[1:], report=report, earlier_results=earlier, stops_at_anomaly=stops)
+        opens_search = spec.seed == self.seeds[0] and bool(self.has_budget or self.seeds[1:])
+        return run_plan(
+            spec,
+            progress,
+            sys.argv[1:],
+            report=report,
+            earlier_results=earlier,
+            stops_at_anomaly=stops,
+            opens_search=opens_search,
+        )
 
     def add_result(self, result: RunResult, overhead_seconds: float) -> None:
         self.runs.results.append(result)

@@ -9,7 +9,7 @@ the cluster runs.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
@@ -52,6 +52,7 @@ from splitbrain.harness.runner.store_setup import prepare_plan_adapter, set_up_s
 from splitbrain.harness.search import history_file
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.search.avoidance import apply_steered_settings, choose_steering, list_avoided
+from splitbrain.harness.search.basics import is_absence, list_all_basics
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
 from splitbrain.harness.search.known_outages import list_known_outages, list_standstill_errors
@@ -81,6 +82,7 @@ def run_plan(
     expected: Collection[str] = (),
     standstill_errors: Collection[str] = (),
     opens_night: bool = False,
+    opens_search: bool = False,
     stops_at_anomaly: bool = False,
 ) -> RunResult:
     """Plans, performs and analyzes one run, and stores everything in a new run folder.
@@ -91,6 +93,7 @@ def run_plan(
     mostly avoids the failures that are `known` or keep coming back, and records its own faults for later runs. Without
     it, the faults depend only on the seed. `earlier_results` are those of the same series. A campaign instead passes
     its violations so far (`expected`), its known waits, and whether the run is its configuration's first.
+    That run, and the one that `opens_search`, begin with the basics.
     With `stops_at_anomaly`, a run of chaos on real nodes ends at its first anomaly, unless that may be `known`.
 
     Raises:
@@ -108,21 +111,19 @@ def run_plan(
     search_history, steering = None, Steering()
     if use_search_memory and should_track_faults_across_runs(allowed):
         search_history = _load_search_history(allowed, progress)
+    opened_basics = list_all_basics() if (opens_night or opens_search) and allowed.varies_settings else {}
     if search_history and allowed.varies_settings:
+        search_history.due_basics |= opened_basics
         steering = choose_steering(allowed, search_history, known, adapter.capabilities.varied, opens_night=opens_night)
     if steering.settings:  # What the store allows may depend on its settings.
         adapter, fit = set_up_store(spec, SilentProgress(), apply_steered_settings(fit.varied_options, steering))
     load = choose_load_variation(make_plan(spec, fit), search_history or SearchHistory(), steering)
     choices = SearchChoices(steering, load)
-
     plan = make_plan(spec, fit, choices)
     command = (command or format_run_command(plan)) + format_search_options(choices)
-    scenario = generate_scenario(plan, search_history)
-    for warning in iter_run_option_warnings(plan, scenario.faults):
-        progress.print_message(warning)
+    scenario = _generate_scenario_and_warn(plan, search_history, progress)
     signatures = collect_signatures(observations := [result.observation for result in earlier_results])
-    is_hurried = rules.DIVERGED in signatures  # The series fails, whatever this run's violation is called.
-    signatures.update(expected, (failure.signature for failure in known if not failure.is_unexplained))
+    proven_marks = (failure.signature for failure in known if not failure.is_unexplained)
     return run_scenario(
         scenario,
         progress,
@@ -131,12 +132,22 @@ def run_plan(
         adapter,
         report=report,
         search_history=search_history,
-        expected=signatures,
-        is_hurried=is_hurried,
+        expected={*signatures, *expected, *proven_marks},
+        is_hurried=rules.DIVERGED in signatures,  # The series fails, whatever this run's violation is called.
         standstill_errors=(*standstill_errors, *list_standstill_errors(observations, known)),
-        stops_at_anomaly=stops_at_anomaly and plan.varies_settings,
+        stops_at_anomaly=stops_at_anomaly and plan.varies_settings and not any(map(is_absence, scenario.faults)),
         known=known,
+        opened_basics=opened_basics,
     )
+
+
+def _generate_scenario_and_warn(
+    plan: Plan, search_history: SearchHistory | None, progress: ProgressReporter
+) -> Scenario:
+    scenario = generate_scenario(plan, search_history)
+    for warning in iter_run_option_warnings(plan, scenario.faults):
+        progress.print_message(warning)
+    return scenario
 
 
 def _load_search_history(plan: Plan, progress: ProgressReporter) -> SearchHistory:
@@ -160,6 +171,7 @@ def run_scenario(
     standstill_errors: tuple[str, ...] = (),
     stops_at_anomaly: bool = False,
     known: Sequence[Failure] = (),
+    opened_basics: Mapping[str, int] | None = None,
 ) -> RunResult:
     """Performs and analyzes one run like `run_plan`, but with a given scenario instead of a newly generated one.
 
@@ -168,9 +180,7 @@ def run_scenario(
     require_consent(scenario.plan)
     scenario = unroll_rounds(scenario)
     if adapter is None:
-        adapter = prepare_plan_adapter(scenario.plan, scenario.conditions, progress)
-        # Only the adapter knows which values are secrets, and release 1.0 stored them all.
-        scenario = msgspec.structs.replace(scenario, plan=hide_plan_secrets(scenario.plan))
+        scenario, adapter = _prepare_stored_scenario(scenario, progress)
     plan = scenario.plan
     _require_same_nodes(plan, adapter)
     adapter = _select_requests(plan, adapter)
@@ -208,6 +218,7 @@ def run_scenario(
     if search_history is not None and (log.faults.steps or log.operations.completions):
         record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata), suspect)
         record = msgspec.structs.replace(record, observation=observation, avoided=_describe_avoided(plan))
+        record = msgspec.structs.replace(record, opened_basics=dict(opened_basics or {}))
         search_history, coverage = _add_run_to_search(log, record, search_history, folder, progress)
         crash_points = search_history.crash_points  # The results count the crashes of all runs.
     log.faults.crash_points = count_crashes_per_crash_point(crash_points, log.faults.crash_visits)
@@ -216,6 +227,12 @@ def run_scenario(
     return write_results(
         scenario, folder, metadata, log, analysis, progress, observation, with_report=report, coverage=coverage
     )
+
+
+def _prepare_stored_scenario(scenario: Scenario, progress: ProgressReporter) -> tuple[Scenario, PreparedAdapter]:
+    adapter = prepare_plan_adapter(scenario.plan, scenario.conditions, progress)
+    # Only the adapter knows which values are secrets, and release 1.0 stored them all.
+    return msgspec.structs.replace(scenario, plan=hide_plan_secrets(scenario.plan)), adapter
 
 
 def _select_requests(plan: Plan, adapter: PreparedAdapter) -> PreparedAdapter:

@@ -8,6 +8,8 @@ The schedule is a sequence of *episodes*, each of which is one of the following:
 - A request fault, alone or together with a fault that can cause a failover.
 - Holds of single threads, which also accompany other faults (`hold_planner.py`).
 
+The first runs of a search or a night begin with the basics (`basics.py`).
+
 Each type of episode gets a share of the testing time, summed over recent runs. The seed picks a run's first fault and
 breaks all ties, so that simultaneous runs divide what is untried. Judge a change here with `benchmarks/states.py`.
 
@@ -46,6 +48,7 @@ from splitbrain.harness.search.allowed_faults import (
     list_avoided_fault_types,
     list_enabled_opt_in_faults,
 )
+from splitbrain.harness.search.basics import PART_BY_ABSENCE, Basic, choose_basics, make_basic
 from splitbrain.harness.search.fault_strengths import FaultStrengths, choose_steps_seconds
 from splitbrain.harness.search.history import SearchHistory
 from splitbrain.harness.search.hold_planner import HoldPlanner
@@ -56,12 +59,13 @@ from splitbrain.harness.search.timer_faults import AFTERMATH_SECONDS, TimerFault
 from splitbrain.harness.util.units import SECOND
 
 # Raise it when a change makes chaos hit bugs at other rates. Marks then learn their usual rates again.
-PLANNER_VERSION = 5
+PLANNER_VERSION = 6
 MIXTURE = "mixture"
 WRITE_FAULT = "write fault"
 TIMER_FAULT = "timer fault"  # It has no share of the time, but a fixed pace (`timer_faults.py`).
 READ_ONLY_FAILOVER = "read-only failover"  # likewise (`read_only_failovers.py`)
 HOLDS = "holds"  # likewise (`hold_planner.py`)
+BASIC = "basic"  # It has no share either, and comes once.
 TIME_SHARES = {
     STEPS_MOVE: 0.47,
     "compound": 0.29,
@@ -126,7 +130,7 @@ def plan_chaos_schedule(
     excluded_types = excluded_fault_types(plan, unavailable_types)
     may_stop_clocks = CLOCK.name in kinds_by_type.keys() - excluded_types
     strengths = FaultStrengths(plan, search_history, excluded_types, may_stop_clocks=may_stop_clocks)
-    planner = _EpisodePlanner(plan, search_history, kinds_by_type, strengths)
+    planner = _EpisodePlanner(plan, search_history, kinds_by_type, strengths, excluded_types)
     # Every run must include the user-defined faults, and the faults that the user has aimed at a particular node or
     # group of nodes. If these had to compete with all other faults, they might never be chosen.
     added_kinds = [
@@ -207,7 +211,10 @@ class _EpisodePlanner:
         search_history: SearchHistory,
         kinds_by_type: Mapping[str, Sequence[str]],
         strengths: FaultStrengths,
+        excluded_types: Collection[str],
     ) -> None:
+        self._basics = choose_basics(search_history.due_basics, kinds_by_type)
+        self._excluded_types = excluded_types
         self._holds = HoldPlanner(plan, search_history, kinds_by_type, self._plan_fault_of_kind)
         kinds_by_type = self._holds.other_kinds
         self._plan, self._search_history = plan, search_history
@@ -235,7 +242,10 @@ class _EpisodePlanner:
         is_short = self._plan.seconds < SHORT_RUN_SECONDS * self._plan.time_scale
         required_after_seconds = 0 if is_short else REQUIRED_KINDS_AFTER_SHARE * self._plan.seconds
         while planned_seconds < OVERBOOKING_FACTOR * self._plan.seconds:
-            if pending_kinds and planned_seconds >= required_after_seconds:
+            # Only the absences of nodes may delay the faults that the run must have.
+            if self._basics and (not pending_kinds or (self._basics[0][0] in PART_BY_ABSENCE and not is_short)):
+                episode_type, episode = BASIC, self._plan_basic(*self._basics.pop(0), start_ns)
+            elif pending_kinds and planned_seconds >= required_after_seconds:
                 episode_type, episode = MIXTURE, [self._plan_fault_of_kind(pending_kinds.pop(0), start_ns)]
             elif kind := self._timer_faults.take_due_kind(planned_seconds):
                 fault = self._timer_faults.prolong(self._plan_fault_of_kind(kind, start_ns), start_ns)
@@ -255,7 +265,7 @@ class _EpisodePlanner:
             if end_ns > self._plan.faults_end_ns:
                 return faults or self._truncate_episode(episode)
             faults += episode
-            if episode_type in {MIXTURE, HOLDS, REQUEST.name, TIMER_FAULT, READ_ONLY_FAILOVER}:
+            if episode_type in {BASIC, MIXTURE, HOLDS, REQUEST.name, TIMER_FAULT, READ_ONLY_FAILOVER}:
                 gap_seconds = AFTERMATH_SECONDS if episode_type == TIMER_FAULT else GAP_AFTER_MIXTURE_SECONDS
                 end_ns += self._to_scaled_ns(gap_seconds)
                 episode_seconds = (end_ns - start_ns) / SECOND
@@ -267,6 +277,10 @@ class _EpisodePlanner:
             self._drop_exhausted_types(planned_seconds)
             start_ns = end_ns + 1
         return faults
+
+    def _plan_basic(self, basic: Basic, kind: str, start_ns: int) -> list[Fault]:
+        fault = make_basic(basic, self._plan_fault_of_kind(kind, start_ns), self._plan, self._excluded_types)
+        return [fault] if fault else []
 
     def _drop_exhausted_types(self, planned_seconds: float) -> None:
         if not any(self._can_join(name, []) for name in self._simple_kinds):

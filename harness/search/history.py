@@ -83,6 +83,8 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     served_absences: list[str] = []  # see `harness/analysis/majorities.py`
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
     properties: PropertyStates = {}
+    opened_basics: dict[str, int] = {}  # those that became due with this run, and their tries; see `basics.py`
+    played_basics: dict[str, bool] = {}  # those that it has begun, and whether to their end
 
 
 class RequestKindStats(msgspec.Struct, omit_defaults=True):
@@ -124,6 +126,7 @@ class SearchHistory(msgspec.Struct):
     served_absences: list[str] = []
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
     properties: PropertyStates = {}
+    due_basics: dict[str, int] = {}  # with the tries that each has left
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
@@ -135,6 +138,7 @@ class SearchHistory(msgspec.Struct):
         self.properties = merge_states([self.properties, run.properties])
         self.outages |= dict.fromkeys(run.outages, self.totals.seconds)
         self.served_absences = sorted({*self.served_absences, *run.served_absences})
+        self._update_due_basics(run)
         decay = 0.5 ** (run.totals.seconds / RECENT_HALF_LIFE_SECONDS)
         self.recent_seconds = {kind: round(decay * seconds, 3) for kind, seconds in self.recent_seconds.items()}
         for attempt in run.attempts:
@@ -158,6 +162,12 @@ class SearchHistory(msgspec.Struct):
             self.avoided[condition] = self.avoided.get(condition, 0) + 1
         if run.observation:
             self.add_observations([run.observation])
+
+    def _update_due_basics(self, run: SearchRunRecord) -> None:
+        tries = self.due_basics | run.opened_basics
+        for basic, is_over in run.played_basics.items():
+            tries[basic] = 0 if is_over else tries.get(basic, 0) - 1
+        self.due_basics = {basic: count for basic, count in tries.items() if count > 0}
 
     def add_observations(self, observations: Iterable[Observation]) -> None:
         """They outlive a change of the store, since most of its bugs do."""

@@ -26,6 +26,7 @@ from splitbrain.harness.record.file_damage import list_file_damage_events
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.sick_periods import list_outages
 from splitbrain.harness.search.allowed_faults import format_fault_type_and_variant
+from splitbrain.harness.search.basics import find_played_basics
 from splitbrain.harness.search.follow_ups import is_inserted
 from splitbrain.harness.search.history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.request_coverage import count_request_tries, list_suspect_requests
@@ -90,6 +91,7 @@ def summarize_faults_tried_in_run(
         served_absences=analysis.served_absences,
         places=log.faults.places if is_checked else PlaceCounts(),
         properties=log.nodes.properties,
+        played_basics=find_played_basics(log, analysis.findings),
         suspect_requests=list_suspect_requests(log.plan, log.history, wrong_operations),
     )
 

@@ -97,6 +97,19 @@ def test_long_search_lengthens_costly_runs_and_counts_its_start(monkeypatch, opt
     assert planned == lengths
 
 
+@pytest.mark.parametrize("options, expected", [("--seeds 1..3", [True, False, False]), ("--seeds 4", [False])])
+def test_only_the_first_run_of_a_search_opens_it(monkeypatch, options, expected):
+    openings = []
+
+    def fake_run(plan, *_, opens_search, **__):
+        openings.append(opens_search)
+        return make_run_result(make_plan(plan), Outcome.PASS, [])
+
+    monkeypatch.setattr(seed_series, "run_plan", fake_run)
+    invoke_run("--json", "--faults", "chaos", *options.split())
+    assert openings == expected
+
+
 @pytest.fixture
 def store_with_two_bugs(monkeypatch):
     """Fakes runs in which seeds 2 and 3 show one error, and seed 4 shows that error and another one."""

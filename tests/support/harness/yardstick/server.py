@@ -4,7 +4,7 @@ python server.py BEHAVIOUR DATA_FOLDER ADDRESS PEER...
 
 Each request is a transaction of steps [f, key, value]. Followers forward it to the leader. The status 503 means that
 it has not taken effect, and 409 that it was rolled back. `behaviours.py` lists the behaviours, except those
-of the tests in `tests/harness/faults/compound/`.
+of the tests in `tests/harness/faults/compound/` and `tests/harness/search/`.
 """
 
 import ctypes
@@ -252,6 +252,8 @@ def fail_update(f, key):
         raise Refused("read-only")
     if now % 2 > SERVING_SECONDS.get(BEHAVIOUR, 2) and shows(BEHAVIOUR, when=node.misses_peer()):
         raise Refused("waiting for a peer")
+    if BEHAVIOUR == "stalls-without-follower" and shows(BEHAVIOUR, when=node.misses_peer()):
+        raise Refused("a follower lags")
     if shows("many-conflicts", when=node.has_failed_over and number % 5):
         return 409, {"error": "conflict"}
     is_failed = (
