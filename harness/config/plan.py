@@ -62,6 +62,13 @@ class StoreFit(msgspec.Struct, frozen=True):
     unsupported_requests: tuple[tuple[str, str], ...]  # (kind of request, reason)
 
 
+class SparedCrashes(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The crashes that chaos does not choose in a run."""
+
+    first_start: bool = False
+    points: tuple[str, ...] = ()
+
+
 class Steering(msgspec.Struct, frozen=True):
     """How a run gets past earlier failures. `harness/search/avoidance.py` decides it."""
 
@@ -69,6 +76,7 @@ class Steering(msgspec.Struct, frozen=True):
     kept_faults: tuple[str, ...] = ()  # Chaos includes these because of earlier failures.
     kept_requests: tuple[str, ...] = ()  # likewise
     settings: tuple[str, ...] = ()  # NAME=VALUE, in place of what the seed drew
+    spared_crashes: SparedCrashes = SparedCrashes()
 
 
 class LoadVariation(msgspec.Struct, frozen=True):
@@ -112,6 +120,7 @@ class Plan(RunSpec, frozen=True):
     avoided: tuple[tuple[str, str], ...] = ()
     kept_faults: tuple[str, ...] = ()
     kept_requests: tuple[str, ...] = ()
+    spared_crashes: SparedCrashes = SparedCrashes()
     omitted_requests: tuple[str, ...] = ()
     load_periods: tuple[LoadPeriod, ...] = ()
     inspects_nodes: bool = False
@@ -190,6 +199,7 @@ def make_plan(spec: RunSpec, fit: StoreFit | None = None, choices: SearchChoices
             "avoided": steering.avoided,
             "kept_faults": steering.kept_faults,
             "kept_requests": steering.kept_requests,
+            "spared_crashes": steering.spared_crashes,
             "omitted_requests": load.omitted_requests,
             "load_periods": load.periods,
             "inspects_nodes": load.inspects_nodes,

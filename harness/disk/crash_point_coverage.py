@@ -402,6 +402,7 @@ class CrashCoverage:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
         self._seed: int | None = None
+        self._spared_points: tuple[str, ...] = ()
         self.role = ""
         # To crash a node at a system call, the harness has to wait for that call. But a call that is known from an
         # earlier run may never occur in this one, for example because the store's settings differ. These are the calls
@@ -409,8 +410,12 @@ class CrashCoverage:
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
-    def resume_from(self, earlier_runs: CoverageRecord, seed: int | None = None) -> None:
-        """Loads the record of where earlier runs have crashed the store, so that this run can crash it elsewhere."""
+    def resume_from(self, earlier_runs: CoverageRecord, seed: int | None = None, spared: tuple[str, ...] = ()) -> None:
+        """Loads the record of where earlier runs have crashed the store, so that this run can crash it elsewhere.
+
+        The `spared` points are never chosen.
+        """
+        self._spared_points = spared
         self._record_of_all_roles = earlier_runs
         self._seed = seed
 
@@ -487,6 +492,7 @@ class CrashCoverage:
         tried_elsewhere = self._find_methods_tried_elsewhere(phase)
         all_points = (*known_points, *sorted(inherited_points), *tried_elsewhere)
         candidates = [point for point in all_points if parse_syscall_from_crash_point(point) in call_kinds]
+        candidates = [point for point in candidates if point not in self._spared_points]
         extra_costs = self._record.violation_costs(phase)
         for point in inherited_points.intersection(candidates):
             extra_costs[point] += STARTUP_POINT_COST if phase is NodePhase.CATCH_UP else INHERITED_POINT_COST
@@ -518,7 +524,8 @@ class CrashCoverage:
             cost_limit = cheapest_unknown_cost + EXPLORATION_COST_SLACK
         chosen_methods = {point: method for point, (method, cost) in cheapest.items() if cost <= cost_limit}
         wanted_points = tuple(point for point in reachable_costs if point in chosen_methods)
-        return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
+        avoided_points = frozenset((*candidates, *self._spared_points)) - chosen_methods.keys()
+        return CrashChoice(phase, chosen_methods, avoided_points, wanted_points)
 
     def _find_methods_tried_elsewhere(self, phase: NodePhase) -> dict[str, set[str]]:
         """Returns, by point, the methods that other phases have tried."""

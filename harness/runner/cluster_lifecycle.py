@@ -147,7 +147,7 @@ def run_scenario_on_cluster(
     monitor = HostMonitor()
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
-        first_start.crash_coverage.resume_from(crash_points, plan.seed)
+        first_start.crash_coverage.resume_from(crash_points, plan.seed, plan.spared_crashes.points)
         first_start.is_write_fault_ahead = partial(_is_write_fault_ahead, log)
         session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types))
         log.faults.crash_visits = first_start.crash_coverage.attempts
@@ -238,7 +238,7 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     # - A store whose adapter says that it needs an operator after such a crash.
     capabilities = adapter.capabilities
     is_spared = capabilities.uses_first_start or log.plan.roles or not capabilities.survives_first_start_crash
-    if search_history is None or is_spared:
+    if search_history is None or is_spared or log.plan.spared_crashes.first_start:
         return plan_crash_during_first_boot(log, None)
     allowed = allowed_variants_by_fault_type(log.plan, list_avoided_fault_types(log.plan))
     may_crash_nodes = "crash:kill" in allowed.get("crash", ())

@@ -57,6 +57,7 @@ from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_f
 from splitbrain.harness.search.history import SearchHistory, SearchRunRecord
 from splitbrain.harness.search.known_outages import list_known_outages, list_standstill_errors
 from splitbrain.harness.search.load_planner import choose_load_variation
+from splitbrain.harness.search.needed_crashes import describe_spared_crashes
 from splitbrain.harness.search.run_record import summarize_faults_tried_in_run
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
@@ -265,6 +266,8 @@ def _create_run_log(
         move.name for move in sick_leader_scenarios.MOVES if getattr(adapter.capabilities, move.promise)
     ]
     log.caveats += adapter.capabilities.notes
+    if spared := describe_spared_crashes(scenario.plan.spared_crashes):
+        log.caveats.append(f"not tested, to get past earlier failures: {join_with_and(spared)}")
     record_log_rules(log, adapter.capabilities)
     log.expected.signatures = {*expected, scenario.signature} - {""}
     if search_history:
@@ -301,13 +304,13 @@ def _create_run_folder(plan: Plan, progress: ProgressReporter) -> RunFolder:
         progress.print_message(f"varied load: {description}")
     if plan.omitted_requests:
         progress.print_message(f"omitted requests: {', '.join(plan.omitted_requests)}")
-    if plan.avoided:
-        progress.print_message(f"avoided, to get past earlier failures: {', '.join(_describe_avoided(plan))}")
+    if avoided := _describe_avoided(plan):
+        progress.print_message(f"avoided, to get past earlier failures: {', '.join(avoided)}")
     return folder
 
 
 def _describe_avoided(plan: Plan) -> list[str]:
-    return [condition.describe() for condition in list_avoided(plan)]
+    return [condition.describe() for condition in list_avoided(plan)] + describe_spared_crashes(plan.spared_crashes)
 
 
 def _add_run_to_search(

@@ -3,6 +3,8 @@
 Each such failure has a *target*: the narrowest condition that it needs, or else the most promising candidate or
 alternatives, such as a pause or a stall. Two of three runs do without the target. They go deeper, and are the controls
 that show whether it is needed. The third run keeps it, so that it is still tested, and a fix is noticed.
+
+If a failure has always followed the same crash, the runs do without that crash instead (`needed_crashes.py`).
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from splitbrain.harness.adapters.declarations.varied_settings import (
     format_setting_as_name_equals_value,
 )
 from splitbrain.harness.config.load_variation import list_optional_requests
-from splitbrain.harness.config.plan import Plan, Steering
+from splitbrain.harness.config.plan import Plan, SparedCrashes, Steering
 from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import (
     ANY_FAULT,
@@ -37,9 +39,11 @@ from splitbrain.harness.diagnosis.evidence import Evidence, LearnedFailure, Supp
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.faults.admin.version import VERSION
+from splitbrain.harness.faults.crashes.crash import CRASH
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
 from splitbrain.harness.search.fault_conditions import can_give, is_plain_fault_for
 from splitbrain.harness.search.history import FaultKindStats, SearchHistory
+from splitbrain.harness.search.needed_crashes import find_needed_crashes
 
 CYCLE_RUNS = 3
 MAX_GAP_RUNS = 2 * (CYCLE_RUNS - 1)  # the most that consecutive seeds go without a target
@@ -52,6 +56,7 @@ NARROWEST_KINDS_FIRST = (ConditionKind.REQUEST, ConditionKind.FAULT, ConditionKi
 INTERCHANGEABLE_FAULTS = frozenset({KILL, RESTART, NETWORK, "partition", "delay", "pause"})
 
 VariedSettings = Mapping[str, Sequence[Any]]
+Spoiler = tuple[LearnedFailure, list[Failure]]  # a failure that spoils many runs, and the marks that cover it
 
 
 class _Target(NamedTuple):
@@ -65,8 +70,14 @@ def choose_steering(
     plan: Plan, history: SearchHistory, known: Sequence[Failure], varied: VariedSettings, *, opens_night: bool = False
 ) -> Steering:
     """Returns what this run avoids and keeps. Whatever the user has fixed by options stays."""
+    spoilers, needed_crashes = [], []
+    for learned, marks in _list_spoilers(history, known):
+        if crashes := find_needed_crashes(learned, history):
+            needed_crashes.append(crashes)
+        else:
+            spoilers.append((learned, marks))
     targets: dict[tuple[Condition, ...], str] = {}
-    for target in _list_targets(history, known, partial(_can_avoid, plan, varied), plan.seed):
+    for target in _list_targets(spoilers, _list_recent_runs(history), partial(_can_avoid, plan, varied), plan.seed):
         targets[target.conditions] = min(target.cycle, targets.get(target.conditions, target.cycle))
     # Otherwise a short night could pass, merely because all its runs avoid a failure that nobody has marked.
     keeps_all = opens_night and _has_unmarked_failure(history, known)
@@ -90,7 +101,15 @@ def choose_steering(
             sorted(name for kind, name in ConditionSet.of(kept).expand() if kind == ConditionKind.REQUEST)
         ),
         settings=tuple(option for option in settings if option not in plan.varied_options),
+        spared_crashes=SparedCrashes() if keeps_all else _spare_crashes(plan, needed_crashes),
     )
+
+
+def _spare_crashes(plan: Plan, needed: Sequence[SparedCrashes]) -> SparedCrashes:
+    if _has_turn("", plan) or any(name.partition(":")[0] == CRASH.name for name in plan.faults):
+        return SparedCrashes()
+    points = {point for each in needed for point in each.points}
+    return SparedCrashes(any(each.first_start for each in needed), tuple(sorted(points)))
 
 
 def apply_steered_settings(drawn: Sequence[str], steering: Steering) -> tuple[str, ...]:
@@ -132,11 +151,7 @@ def _is_overdue(history: SearchHistory, conditions: Sequence[Condition]) -> bool
     return len(latest) == MAX_GAP_RUNS and all(each.expand().isdisjoint(conditions) for each in latest)
 
 
-def _list_targets(
-    history: SearchHistory, known: Sequence[Failure], can_avoid: Callable[[Condition], bool], seed: int
-) -> Iterator[_Target]:
-    """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
-    marked_targets, learned_targets = [], []
+def _list_spoilers(history: SearchHistory, known: Sequence[Failure]) -> Iterator[Spoiler]:
     recent = _list_recent_runs(history)
     # Where targets conflict, as the values of one setting do, the most frequent failure has its way.
     for learned in sorted(learn_failures(history.observations), key=lambda each: -len(each.sightings)):
@@ -144,8 +159,16 @@ def _list_targets(
             continue
         sightings = learned.sightings.values()
         marks = [mark for mark in known if all(match_failure(mark, seen) is Match.SAME for seen in sightings)]
-        if not _spoils_many_runs(learned, history) or (len(sightings) == 1 and not marks):
-            continue
+        if _spoils_many_runs(learned, history) and (len(sightings) > 1 or marks):
+            yield learned, marks
+
+
+def _list_targets(
+    spoilers: Iterable[Spoiler], recent: Sequence[Observation], can_avoid: Callable[[Condition], bool], seed: int
+) -> Iterator[_Target]:
+    """A mark comes first: if a second bug refutes its conditions, the following nights must go on showing that."""
+    marked_targets, learned_targets = [], []
+    for learned, marks in spoilers:
         if marked := list(filter(None, (_select_narrowest(filter(can_avoid, mark.conditions)) for mark in marks))):
             marked_targets += [_Target((_narrow(each, learned.evidence, can_avoid),)) for each in marked]
         elif learned.evidence.needed or _can_be_decided(learned.signature, recent):

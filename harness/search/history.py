@@ -86,6 +86,14 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
     opened_basics: dict[str, int] = {}  # those that became due with this run, and their tries; see `basics.py`
     played_basics: dict[str, bool] = {}  # those that it has begun, and whether to their end
 
+    def list_suspect_crashes(self) -> list[FailedCrashPoint]:
+        """Returns the crashes of the fault that the run's report names first."""
+        if self.failed_point is None:
+            return []
+        failed = (each for each in self.crash_visits if each.failed)
+        further = [FailedCrashPoint(each.phase, each.fired_at, each.role) for each in failed if each.fired_at]
+        return list(dict.fromkeys((self.failed_point, *further)))
+
 
 class RequestKindStats(msgspec.Struct, omit_defaults=True):
     """Totals for one kind of request over all runs. `request_coverage.py` defines tries and suspects."""
@@ -127,6 +135,7 @@ class SearchHistory(msgspec.Struct):
     places: PlaceCounts = msgspec.field(default_factory=PlaceCounts)
     properties: PropertyStates = {}
     due_basics: dict[str, int] = {}  # with the tries that each has left
+    suspect_crashes: dict[str, list[FailedCrashPoint]] = {}  # by the run, for those among the observations
 
     def add_run(self, run: SearchRunRecord) -> None:
         if run.fingerprint != self.fingerprint:
@@ -161,6 +170,8 @@ class SearchHistory(msgspec.Struct):
         for condition in run.avoided:
             self.avoided[condition] = self.avoided.get(condition, 0) + 1
         if run.observation:
+            if crashes := run.list_suspect_crashes():
+                self.suspect_crashes[run.observation.run] = crashes
             self.add_observations([run.observation])
 
     def _update_due_basics(self, run: SearchRunRecord) -> None:
@@ -173,6 +184,8 @@ class SearchHistory(msgspec.Struct):
         """They outlive a change of the store, since most of its bugs do."""
         by_run = {observation.run: observation for observation in (*self.observations, *observations)}
         self.observations = list(by_run.values())[-MAX_OBSERVATIONS:]
+        runs = {observation.run for observation in self.observations}
+        self.suspect_crashes = {run: crashes for run, crashes in self.suspect_crashes.items() if run in runs}
 
     def _reset_for_changed_store(self, fingerprint: str) -> None:
         """Forgets which faults led to violations, because the store has changed and its bugs may be fixed.
