@@ -23,6 +23,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from benchmarks.figures import format_heading
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, run_batch_job
@@ -75,10 +76,10 @@ class ScriptedStore(Reproducer):
         self._broken = broken
         self._rng = rng
 
-    def build_commit(self, commit: str, _progress: ProgressReporter, **_: bool) -> bool:
+    def build_commit(self, commit: str, _progress: ProgressReporter, **_: bool) -> CodeUnderTest:
         if int(commit) in self._broken:
             raise UsageError("it does not build")
-        return False
+        return CodeUnderTest(commit)
 
     def draw_failure(self, commit: int) -> str | None:
         struck = [bug.signature for bug in self.bugs if self._rng.random() < bug.rates[commit]]

@@ -12,6 +12,7 @@ from functools import partial
 from statistics import median
 from typing import NamedTuple
 
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.adapters.preparation.git.build_cache import MIN_KEPT_REVISIONS
 from splitbrain.harness.adapters.preparation.git_builds import FullDiskError
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, Step
@@ -32,6 +33,7 @@ class _BatchResult(JobResult, frozen=True):
 
 class _Batch(NamedTuple):
     step: Step
+    commit: str
     is_reused: bool
     started: float
 
@@ -56,7 +58,7 @@ class FailureRunner:
         self._search = search
         self._pool = pool
         self._progress = progress
-        self._builds: dict[tuple[str, str], bool] = {}  # by commit and reproducer: whether it is reused
+        self._builds: dict[tuple[str, str], CodeUnderTest] = {}  # by commit and reproducer
         self._build_seconds: dict[str, float] = {}  # by commit
         self._pending: dict[int, _Batch] = {}  # by the job's number
         self._job_seconds: list[float] = []
@@ -79,11 +81,11 @@ class FailureRunner:
 
     def _start_batch(self) -> bool:
         """Returns False if it must wait for a run to end."""
-        search, pending = self._search, [batch.step for batch in self._pending.values()]
+        search, pending = self._search, [self._locate_step(batch) for batch in self._pending.values()]
         if not any(self._pool.has_capacity_for(Job(0, 0, each.plan, ())) for each in search.reproducers):
             return False
         step = search.choose_step(pending)
-        reproducer, commit = step.reproducer, search.commits[step.commit_index].commit
+        reproducer, commit = step.reproducer, search.choose_revision(step.commit_index)
         number = search.run_count + 1
         plan = reproducer.make_plan(commit, is_cut=step.is_cut)
         job = Job(
@@ -93,7 +95,7 @@ class FailureRunner:
         if self._must_wait(step, commit, clean=clean) or not self._pool.has_capacity_for(job):
             return False
         try:
-            is_reused = self._build_commit(commit, reproducer, clean=clean)
+            code = self._build_commit(commit, reproducer, clean=clean)
         except FullDiskError:
             raise
         except (ClusterError, UsageError) as error:
@@ -101,41 +103,47 @@ class FailureRunner:
             self._progress.print_message(search.describe_step(step.commit_index, ""))
             return True
         with defer_interrupts():
+            search.record_build(commit, code.outputs_digest)
             search.run_count += len(job.seeds)
-            self._pending[number] = _Batch(step, is_reused, time.monotonic())
+            self._pending[number] = _Batch(step, commit, code.is_reused, time.monotonic())
             self._pool.submit_job(job)
         return True
+
+    def _locate_step(self, batch: _Batch) -> Step:
+        """Twins may have left or joined the range since the batch began."""
+        return batch.step._replace(commit_index=self._search.find_index(batch.commit))
 
     def _must_wait(self, step: Step, commit: str, *, clean: bool) -> bool:
         """A clean build replaces the reused one. A long build waits for all runs, which may make it needless."""
         batches = self._pending.values()
-        if clean and any(each.is_reused and each.step.commit_index == step.commit_index for each in batches):
+        if clean and any(each.is_reused and each.commit == commit for each in batches):
             return True
         is_long = max(self._build_seconds.values(), default=0.0) > step.reproducer.run_seconds
         return bool(batches) and is_long and commit not in self._build_seconds
 
-    def _build_commit(self, commit: str, reproducer: Reproducer, *, clean: bool) -> bool:
-        """Returns whether the build is reused. Only the latest ones are sure to be in the cache still."""
+    def _build_commit(self, commit: str, reproducer: Reproducer, *, clean: bool) -> CodeUnderTest:
+        """Only the latest builds are sure to be in the cache still."""
         key = commit, reproducer.name
-        is_reused = self._builds.pop(key, None)
-        if is_reused is None or (clean and is_reused):
+        code = self._builds.pop(key, None)
+        if code is None or (clean and code.is_reused):
             started = time.monotonic()
-            is_reused = reproducer.build_commit(commit, self._progress, clean=clean)
+            code = reproducer.build_commit(commit, self._progress, clean=clean)
             self._build_seconds.setdefault(commit, time.monotonic() - started)
-        self._builds = dict([*self._builds.items(), (key, is_reused)][-MIN_KEPT_REVISIONS:])
-        return is_reused
+        self._builds = dict([*self._builds.items(), (key, code)][-MIN_KEPT_REVISIONS:])
+        return code
 
     def _collect_batches(self) -> None:
         search = self._search
         with defer_interrupts():
             for result in self._pool.poll_results():
-                step, is_reused, started = self._pending.pop(result.number)
-                self._job_seconds.append(time.monotonic() - started)
+                batch = self._pending.pop(result.number)
+                step = self._locate_step(batch)
+                self._job_seconds.append(time.monotonic() - batch.started)
                 # The pool makes the result of a job that has died.
                 runs = result.runs if isinstance(result, _BatchResult) else (step.reproducer.observe(result.record),)
                 if any(run.result.is_interrupted for run in runs):
                     raise KeyboardInterrupt  # A run that was cut short proves nothing.
-                if is_reused and search.state.needs_clean_builds:
+                if batch.is_reused and search.state.needs_clean_builds:
                     continue
-                shown = search.record_runs(step, runs, is_reused=is_reused)
-                self._progress.print_message(search.describe_step(step.commit_index, shown))
+                shown = search.record_runs(step, runs, is_reused=batch.is_reused)
+                self._progress.print_message(search.describe_step(search.find_index(batch.commit), shown))

@@ -46,6 +46,7 @@ from splitbrain.harness.campaigns.bisection.search import (
     Search,
 )
 from splitbrain.harness.campaigns.bisection.trials import add_trial, explain_unjudged, make_trial
+from splitbrain.harness.campaigns.bisection.twins import separate_twins
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.runner.classification import classify_run
@@ -107,7 +108,7 @@ class FailureSearch(Search):
     def choose_step(self, pending: Sequence[Step] = ()) -> Step:
         """`pending` has the batches that are under way."""
         index, reproducer = self._choose_batch(pending)
-        confirmation, commit = self.state.confirmation, self.commits[index].commit
+        confirmation, commit = self.state.confirmation, self.choose_revision(index)
         is_cut = bool(reproducer.cut_seconds)
         if confirmation is None or commit not in {confirmation.commit, confirmation.parent}:
             return Step(index, reproducer, self.state.needs_clean_builds, is_cut)
@@ -116,6 +117,16 @@ class FailureSearch(Search):
             is_own = reproducer.name == confirmation.reproducer
             is_cut = is_own and whole_runs >= confirming.count_missing_whole_runs(confirmation)
         return Step(index, reproducer, needs_clean_build=True, is_cut=is_cut)
+
+    def choose_revision(self, index: int) -> str:
+        """Returns the one of a commit and its twins that the runs should build."""
+        commit, confirmation = self.commits[index], self.state.confirmation
+        return confirmation.parent if confirmation and confirmation.parent == commit.last_commit else commit.commit
+
+    def record_build(self, commit: str, outputs_digest: str) -> None:
+        if outputs_digest != self.commits[self.find_index(commit)].outputs_digest:
+            super().record_build(commit, outputs_digest)
+            self._update()
 
     def record_runs(self, step: Step, runs: Sequence[ObservedRun], *, is_reused: bool = False) -> str:
         """Returns what they have shown."""
@@ -131,7 +142,7 @@ class FailureSearch(Search):
         if not all(map(self._evidence.is_followed, (*former, *forms))):
             self.state.confirmation = None  # It may have counted another bug.
         elif confirmation and confirmation.reproducer == name and not is_reused:
-            confirming.add_runs(confirmation, commit.commit, batch, is_cut=step.is_cut)
+            confirming.add_runs(confirmation, self.choose_revision(index), batch, is_cut=step.is_cut)
         tally = self._evidence.get_tallies(name)[index]
         shown = f"fails in {tally.failures} of {tally.judged}" if batch.judged else commit.problem
         if not batch.judged and not any(classify_run(run.result).has_failure for run in runs):
@@ -154,7 +165,8 @@ class FailureSearch(Search):
         answer = replace(
             conclusion.answer, former_signatures=evidence.former_signatures, other_forms=evidence.other_forms
         )
-        if good.failures and not self._may_fail_anywhere:
+        is_unchanged = good.outputs_digest and good.outputs_digest == bad.outputs_digest
+        if (good.failures and not self._may_fail_anywhere) or (is_unchanged and good.trials and bad.failures):
             return Conclusion(BisectionState.OLDER, answer=answer)
         if good.is_excluded:
             return self._explain_skipped_end(0)
@@ -317,6 +329,7 @@ class FailureSearch(Search):
             self.state.jump = confirming.find_jump(self.commits, self._evidence, names, self.state.jump)
         if self._has_reused_builds and self._is_reuse_in_doubt():
             self.state.needs_clean_builds, self.state.follows_rise, self.state.confirmation = True, False, None
+            self.commits = separate_twins(self.commits)
             for commit in self.commits:
                 commit.trials = [trial for trial in commit.trials if not trial.is_reused]
             return [*remarks, "a reused build may be wrong: starting again with clean builds", *self._update()]
@@ -354,7 +367,7 @@ class FailureSearch(Search):
         probabilities, earlier = self._estimate.probabilities, self.state.confirmation
         group = self._find_likeliest_group(probabilities)
         suspect, parent = group[-1], group.start - 1
-        pair = self.commits[suspect].commit, self.commits[parent].commit
+        pair = self.commits[suspect].commit, self.commits[parent].last_commit
         if earlier and ((earlier.commit, earlier.parent) != pair or probabilities[group].sum() < CONFIRMATION_STOP):
             self.state.confirmation = earlier = None
         if not (earlier or self._is_worth_confirming(group)):

@@ -58,6 +58,13 @@ class CommitEvidence(msgspec.Struct, omit_defaults=True):
     problem: str = ""  # why its latest unjudged run does not count
     is_excluded: bool = False  # It stays skipped, whatever other runs show.
     is_on_branch: bool = False  # see `search.py`
+    outputs_digest: str = ""  # of its latest build, if the adapter names the outputs
+    twins: list[CommitEvidence] = []  # see `twins.py`
+
+    @property
+    def last_commit(self) -> str:
+        """The parent of the next commit in the range."""
+        return self.twins[-1].commit if self.twins else self.commit
 
 
 class StoredReproducer(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import inspect_code_under_test
+from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
 from splitbrain.harness.analysis.pass_criteria import (
     ANY_EFFECT_CRITERION,
     CRASH_POINT_CRITERION,
@@ -80,16 +80,12 @@ class Reproducer(ABC):
         self.cut_seconds: float | None = None  # the length of a cut run
         self._keeps_passes = keeps_passes
 
-    def build_commit(self, commit: str, progress: ProgressReporter, /, *, clean: bool) -> bool:
-        """Returns whether the build has files of another revision.
-
-        Raises `UsageError` or `ClusterError` if it does not build.
-        """
+    def build_commit(self, commit: str, progress: ProgressReporter, /, *, clean: bool) -> CodeUnderTest:
+        """Raises `UsageError` or `ClusterError` if it does not build."""
         plan, build = self.plan, f"git:{commit}"
-        code = inspect_code_under_test(
+        return inspect_code_under_test(
             plan.system, build, plan.cluster, progress.print_message, plan.options, clean=clean
         )
-        return code.is_reused
 
     def make_plan(self, commit: str, *, is_cut: bool = False) -> Plan:
         skips_check = self.plan.skip_adapter_check or self.plan.cluster != "sim"

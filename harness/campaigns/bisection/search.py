@@ -37,6 +37,7 @@ from splitbrain.harness.campaigns.bisection.conclusion import (
 )
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence, SearchState
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
+from splitbrain.harness.campaigns.bisection.twins import join_twins
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
@@ -53,7 +54,7 @@ class Search(ABC):
     def __init__(
         self, commits: Sequence[CommitEvidence], error: float, run_count: int, state: SearchState | None
     ) -> None:
-        """`error` is the accepted probability of naming a wrong commit. The search changes `commits` and `state`."""
+        """`error` is the accepted probability of naming a wrong commit. The search changes its arguments."""
         self.commits = commits
         self.run_count = run_count
         self.state = state or SearchState()
@@ -83,7 +84,7 @@ class Search(ABC):
             return inside
         is_rise = merge.answer.is_rise or inside.answer.is_rise or bool(self.commits[0].failures)
         inside, merge = (replace(each, answer=replace(each.answer, is_rise=is_rise)) for each in (inside, merge))
-        suspects = [each for each in inside.suspects if each.commit != self.commits[-1].commit]
+        suspects = [each for each in inside.suspects if each.commit != merge.suspects[0].commit]
         if inside.state == BisectionState.FOUND and len(suspects) == len(inside.suspects):
             return inside
         if inside.culprit:
@@ -99,16 +100,24 @@ class Search(ABC):
         run()
         while (conclusion := self._conclude_range()).is_accusation:
             merge = conclusion.suspects[0]  # Of a group, that is the one which has been tested.
-            is_entered = self.state.merge is not None and merge.commit == self.commits[-1].commit
+            is_entered = self.state.merge is not None and merge.commit == self.state.merge.suspects[0].commit
             if is_entered or not (inside := history.list_merged(self.commits[0].commit, merge.commit)):
                 return
             progress.print_message(
                 f"{merge.label} is a merge, and the first commit that was seen to be bad: going on inside it"
             )
-            known = {each.commit: each for each in self.commits}
-            commits = [replace(known.get(each.commit, each), is_on_branch=each.is_on_branch) for each in inside]
-            self._enter_merge(conclusion, commits)
+            self._enter_merge(conclusion, add_evidence(inside, self.commits))
             run()
+
+    def find_index(self, commit: str) -> int:
+        """A twin has that of the commit which it has joined."""
+        commits = enumerate(self.commits)
+        return next(index for index, first in commits if any(each.commit == commit for each in (first, *first.twins)))
+
+    def record_build(self, commit: str, outputs_digest: str) -> None:
+        """This may change the indexes of the commits."""
+        self.commits[self.find_index(commit)].outputs_digest = outputs_digest
+        self.commits = join_twins(self.commits)
 
     def skip_commit(self, index: int, reason: str) -> None:
         self.commits[index].skip_reason = reason
@@ -164,7 +173,7 @@ class Search(ABC):
         suspects = self._list_suspects(probabilities, group)
         if not group.start:
             return replace(self._explain_skipped_end(0), suspects=suspects)
-        return Conclusion(BisectionState.FOUND, suspects, answer=Answer(self.commits[group.start - 1].commit))
+        return Conclusion(BisectionState.FOUND, suspects, answer=Answer(self.commits[group.start - 1].last_commit))
 
     def _find_likeliest_group(self, probabilities: Probabilities) -> range:
         count = len(self.commits)
@@ -189,6 +198,12 @@ class Search(ABC):
         is_skipped = np.array([bool(commit.skip_reason) for commit in self.commits])
         ranked: list[int] = np.lexsort((-np.arange(len(is_skipped)), is_skipped, -probabilities.round(6))).tolist()
         return ranked
+
+
+def add_evidence(commits: Sequence[CommitEvidence], earlier: Sequence[CommitEvidence]) -> list[CommitEvidence]:
+    """Returns a new range with the runs that its commits have had in an `earlier` one."""
+    known = {each.commit: each for each in earlier}
+    return [replace(known.get(each.commit, each), is_on_branch=each.is_on_branch, twins=[]) for each in commits]
 
 
 def describe_doubt(probabilities: Probabilities) -> str:

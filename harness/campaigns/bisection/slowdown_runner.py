@@ -76,11 +76,12 @@ class SlowdownRunner:
         return ComparisonSpec(self._plan, f"git:{commits[0].commit}", f"git:{commits[index].commit}")
 
     def _build_commit(self, index: int) -> bool:
-        """Skips it if it does not build. The cache may have dropped it since its last pair."""
-        plan, commit = self._plan, self._search.commits[index].commit
+        """Returns False if that has changed the range. The cache may have dropped the build since its last pair."""
+        plan, commits = self._plan, self._search.commits
+        commit = commits[index].commit
         try:
             build, print_message = f"git:{commit}", self._progress.print_message
-            inspect_code_under_test(plan.system, build, plan.cluster, print_message, plan.options, clean=True)
+            code = inspect_code_under_test(plan.system, build, plan.cluster, print_message, plan.options, clean=True)
             if commit not in self._plans:
                 self._plans[commit] = validate_builds_and_make_run_plan(self._make_spec(index), self._progress)
         except FullDiskError:
@@ -89,7 +90,8 @@ class SlowdownRunner:
             self._search.skip_commit(index, str(error))
             self._progress.print_message(self._search.describe_step(index, ""))
             return False
-        return True
+        self._search.record_build(commit, code.outputs_digest)
+        return len(self._search.commits) == len(commits)
 
     def _measure_commit(self, index: int) -> None:
         search, spec = self._search, self._make_spec(index)

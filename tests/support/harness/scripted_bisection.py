@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Callable, Container
 from pathlib import Path
 
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.bisection.reproducers import Reproducer
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
@@ -46,17 +47,19 @@ class ScriptedReproducer(Reproducer):
         batch_size: int = 1,
         name: str = "replay",
         earlier_counts: tuple[int, int] = (0, 0),
+        hash_outputs: Callable[[str], str] = lambda _commit: "",
     ):
         super().__init__(name, Plan(), earlier_counts)
         self.batch_size = batch_size
         self.commits: list[str] = []  # of the batches so far
         self._run_commit = run_commit
         self._broken = broken
+        self._hash_outputs = hash_outputs
 
-    def build_commit(self, commit: str, _progress: ProgressReporter, **_: bool) -> bool:
+    def build_commit(self, commit: str, _progress: ProgressReporter, **_: bool) -> CodeUnderTest:
         if commit in self._broken:
             raise UsageError("it does not build\nsyntax error")
-        return False
+        return CodeUnderTest(commit, outputs_digest=self._hash_outputs(commit))
 
     def _run(self, plan: Plan, _first_number: int) -> list[RunResult]:
         self.commits.append(plan.build.removeprefix("git:"))

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns.bisection import confirmation
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Conclusion, Confirmation, Suspect
 from splitbrain.harness.campaigns.bisection.failure_evidence import Tally
@@ -179,7 +180,7 @@ def test_failure_of_the_good_end_without_a_rise_is_older():
 def test_commit_that_only_makes_the_failure_come_earlier_is_not_blamed():
     class TimedReplays(RealReplays):
         def build_commit(self, *_, **__):
-            return False
+            return CodeUnderTest("")
 
         def _run(self, plan, _first_number):
             index, run = int(plan.build.removeprefix("git:")), make_run(LOST)
@@ -202,7 +203,7 @@ class ReusedBuilds(ScriptedReproducer):
 
     def build_commit(self, commit, _progress, *, clean):
         self.clean |= {commit} if clean else set()
-        return commit not in self.clean
+        return CodeUnderTest(commit, is_reused=commit not in self.clean)
 
 
 @pytest.mark.parametrize("parallel", [1, 3])

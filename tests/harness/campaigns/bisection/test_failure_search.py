@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from benchmarks.bisected_nights import FREQUENT_RATE, Answer, QueuePool, simulate_history
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.adapters.preparation.git_builds import FullDiskError
 from splitbrain.harness.campaigns.bisection import failure_runner
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
@@ -278,7 +279,7 @@ def test_long_build_waits_for_the_runs_under_way(monkeypatch) -> None:
     clock, pool = SimpleNamespace(now=0, monotonic=lambda: clock.now), QueuePool(search.reproducers, 4)
     monkeypatch.setattr(failure_runner, "time", clock)
     monkeypatch.setattr(failure_runner, "MIN_KEPT_REVISIONS", 99)
-    monkeypatch.setattr(ScriptedReproducer, "build_commit", lambda *_, **__: bool(build_for_an_hour()))
+    monkeypatch.setattr(ScriptedReproducer, "build_commit", lambda *_, **__: build_for_an_hour() or CodeUnderTest(""))
     FailureRunner(search, pool, SilentProgress()).run_search()
     assert (list_suspects(search), set(runs_during_builds)) == ([12], {0})
 

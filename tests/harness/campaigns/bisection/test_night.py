@@ -15,6 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.adapters.preparation.git_builds import Repository
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import commit_log, job_dispatcher, jobs
@@ -695,7 +696,7 @@ def test_slowdown_is_bisected_once_from_its_baseline(project, monkeypatch):
     monkeypatch.setattr(campaign_module, "_run_comparisons", lambda report, _: report)
     monkeypatch.setattr(night, "summarize_comparisons", compare)
     monkeypatch.setattr(slowdown_runner, "run_pair", run_pair)
-    monkeypatch.setattr(slowdown_runner, "inspect_code_under_test", lambda *_, **__: None)
+    monkeypatch.setattr(slowdown_runner, "inspect_code_under_test", lambda *_, **__: CodeUnderTest(""))
     matrix = Matrix(seeds="1..2", nodes=3, against="git:HEAD~14", limit="p50=10%,cpu=10%")
     (unfinished,) = project.play(12, matrix=matrix, time="4m")
     assert shlex.split(unfinished.command)[-4:] == ["--limit", "p50=10%", "--nodes", "3"]

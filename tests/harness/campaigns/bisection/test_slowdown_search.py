@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns.bisection import slowdown_runner
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
@@ -19,7 +20,7 @@ from tests.support.sampling import scaled_count, seeds
 
 @pytest.fixture
 def bisect(monkeypatch):
-    def bisect(figures_of, limits=None, broken=(), plans=None, builds=None, error=0.01, branch=()):
+    def bisect(figures_of, limits=None, broken=(), plans=None, builds=None, error=0.01, branch=(), outputs=None):
         def validate(spec, _progress):
             if spec.b.removeprefix("git:") in broken:
                 raise UsageError("it does not build")
@@ -28,6 +29,7 @@ def bisect(monkeypatch):
         def inspect(_system, build, *_, clean):
             if builds is not None:
                 builds.append((build, clean))
+            return CodeUnderTest(build, outputs_digest=outputs(int(build.removeprefix("git:"))) if outputs else "")
 
         def run_pair(plan, spec, *_):
             assert spec.a == "git:0"
@@ -55,6 +57,12 @@ def list_suspects(search):
     conclusion = search.conclude()
     assert conclusion.state == BisectionState.FOUND
     return [int(suspect.commit) for suspect in conclusion.suspects]
+
+
+def test_commits_with_identical_outputs_share_their_pairs(bisect):
+    shared, separate = bisect(slow_from(12), outputs=lambda index: str(index >= 12)), bisect(slow_from(12))
+    assert list_suspects(shared) == list_suspects(separate) == [12]
+    assert shared.run_count < separate.run_count
 
 
 @pytest.mark.parametrize("first", [1, 12, 30])
