@@ -39,6 +39,8 @@ MAX_BATCHES_OF_SECOND_OPINION = 12
 MAX_CHANCE_OF_CONTRADICTION = 0.05
 MAX_FAILURES_IN_OTHER_FORMS = 30
 MAX_CHANCE_OF_MISSING_SIGNATURE = 0.01
+# The share of the error for a parent without a failure. That is the rule in a confirmation, but not before a jump.
+CLEAN_SHARE_OF_CONFIRMATION, CLEAN_SHARE_OF_JUMP = 0.9, 0.4
 JUMP_FACTOR, MAX_CHANCE_OF_JUMP = 3, 0.01
 
 
@@ -111,7 +113,8 @@ def find_jump(
         is_steep = after.failures * before.judged > JUMP_FACTOR * before.failures * after.judged
         is_child = not (commit.is_on_branch or commits[index - 1].is_on_branch)
         if is_steep and is_child and after.failures > 1 and evidence.count_own_signature(index)[0]:
-            chance = _compute_chance((before.failures, after.failures), (before.judged, after.judged))
+            failures, runs = (before.failures, after.failures), (before.judged, after.judged)
+            chance = _compute_chance(failures, runs, CLEAN_SHARE_OF_JUMP)
             jump = Jump(commit.commit, commit.subject, after.failures, after.judged, before.failures, before.judged)
             if chance <= MAX_CHANCE_OF_JUMP or (earlier and earlier.commit == commit.commit):
                 jumps.append((chance, jump))
@@ -133,16 +136,18 @@ def has_reuse_misled(index: int, commit: CommitEvidence, evidence: FailureEviden
 def _is_suspect_worse(confirmation: Confirmation, error: float) -> bool:
     failures = confirmation.parent_failures, confirmation.failures
     runs = confirmation.parent_runs, confirmation.runs
-    return _compute_chance(failures, runs) <= error
+    return _compute_chance(failures, runs, CLEAN_SHARE_OF_CONFIRMATION) <= error
 
 
-def _compute_chance(failures: tuple[int, int], runs: tuple[int, int]) -> float:
+def _compute_chance(failures: tuple[int, int], runs: tuple[int, int], clean_share: float) -> float:
     """Returns a p-value for a higher rate in the second group, which allows for a look after every run.
 
     Fisher's exact test gets a new chance after each failure of the first group. So these chances share the error: the
-    one after n failures gets 1 / ((n + 1) * (n + 2)) of it.
+    one before any failure gets `clean_share`, and the one after n failures 1 / (n * (n + 1)) of the rest.
     """
-    return fisher_exact_p_value(failures, runs) * (failures[0] + 1) * (failures[0] + 2) if all(runs) else 1.0
+    count = failures[0]
+    share = (1 - clean_share) / (count * (count + 1)) if count else clean_share
+    return fisher_exact_p_value(failures, runs) / share if all(runs) else 1.0
 
 
 def _count_needed_passes(confirmation: Confirmation, error: float) -> int:
