@@ -35,7 +35,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import special
 
-from splitbrain.harness.campaigns.bisection.failure_evidence import Tally, sum_tallies
+from splitbrain.harness.campaigns.bisection.failure_evidence import Tally
 from splitbrain.harness.campaigns.bisection.search import Probabilities, normalize, sum_log_likelihoods
 from splitbrain.harness.util.stats import fisher_exact_p_value
 
@@ -51,7 +51,7 @@ NEVER = 1e-9  # stands for a probability of 0, which has no logarithm
 # If good commits fail too: their rate, as a share of that of bad commits. A campaign reports a rise above threefold.
 BACKGROUND_SHARES = (0.01, 0.05, 0.12, 0.22, 0.35)
 MAX_BATCHES_PER_FAILURE = 100  # The origin of a rarer failure would take more runs than a search has.
-MAX_CHANCE_OF_RISE = 0.01
+MAX_CHANCE_OF_RISE, MAX_CHANCE_OF_HINT, MAX_CHANCE_OF_WEAK_HINT = 0.01, 0.05, 0.2
 
 Counts = NDArray[np.int64]  # for each commit: its failures and its passes
 
@@ -127,18 +127,28 @@ class FailureModel:
 
 def has_hidden_origin(tallies: Sequence[Tally], batch_size: int) -> bool:
     """Returns whether the failure has become much more frequent, and is too old or too rare to trace before that."""
-    first = next((index for index, tally in enumerate(tallies) if tally.failures), None)
-    if first is None or (
-        first and tallies[first].passes < MAX_BATCHES_PER_FAILURE * batch_size * tallies[first].failures
-    ):
+    first = next((tally for tally in tallies if tally.failures), None)
+    if first is None:
         return False
-    for step in range(first + 1, len(tallies)):
-        before, after = sum_tallies(tallies[first:step]), sum_tallies(tallies[step:])
-        is_clear = before.failures * after.judged < BACKGROUND_SHARES[-1] * after.failures * before.judged
-        chance = (
-            fisher_exact_p_value((before.failures, after.failures), (before.judged, after.judged)) if is_clear else 1
-        )
-        if chance <= MAX_CHANCE_OF_RISE:
+    is_hidden = first is tallies[0] or first.passes >= MAX_BATCHES_PER_FAILURE * batch_size * first.failures
+    return is_hidden and _has_rise(tallies, MAX_CHANCE_OF_RISE)
+
+
+def may_have_risen(tallies: Sequence[Tally]) -> bool:
+    """A weak hint is enough once the good end has failed, since the search would otherwise end."""
+    return _has_rise(tallies, MAX_CHANCE_OF_WEAK_HINT if tallies[0].failures else MAX_CHANCE_OF_HINT)
+
+
+def _has_rise(tallies: Sequence[Tally], max_chance: float) -> bool:
+    """Returns whether the first commits that have the failure show it much less often than the later ones."""
+    first = next((index for index, tally in enumerate(tallies) if tally.failures), len(tallies))
+    later_failures, later_runs = sum(each.failures for each in tallies), sum(each.judged for each in tallies[first:])
+    failures = runs = 0
+    for tally in tallies[first:-1]:
+        failures, runs = failures + tally.failures, runs + tally.judged
+        later_failures, later_runs = later_failures - tally.failures, later_runs - tally.judged
+        is_steep = failures * later_runs < BACKGROUND_SHARES[-1] * later_failures * runs
+        if is_steep and fisher_exact_p_value((failures, later_failures), (runs, later_runs)) <= max_chance:
             return True
     return False
 

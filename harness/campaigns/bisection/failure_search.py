@@ -6,9 +6,10 @@
 3. Once one suspect is clearly the likeliest, its confirmation begins (`confirmation.py`). Those runs count
    for the model too, so a parent that fails sends the search on. The search ends when both agree.
 
-A failure that is much rarer on the earliest commits that have it is still traced to its origin. If that lies before the
-good end, or is too rare to find, the search *follows the rise*, and names the commit that made the failure frequent.
-Either way, it remembers the *jump* that its runs have shown.
+If the failure seems much rarer on the earliest commits that have it, the search first finds and confirms the *rise*:
+the commit that made it frequent. That takes few runs, and is what a team needs first. Then it traces the origin among
+the earlier commits, at their own rate. If that lies before the good end, or is too rare to find, the search *follows
+the rise*, which becomes its answer. Meanwhile a headline has the *jump*, the steepest step that any runs have shown.
 
 If the adapter reuses builds, one may have had another revision's program. Unless a confirmation on clean builds bears
 their runs out, the search forgets them, and goes on with clean builds.
@@ -29,7 +30,7 @@ from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFail
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Conclusion, Confirmation
 from splitbrain.harness.campaigns.bisection.failure_estimate import FailureEstimate
 from splitbrain.harness.campaigns.bisection.failure_evidence import FailureEvidence, IsRenamed, sum_tallies
-from splitbrain.harness.campaigns.bisection.failure_model import has_hidden_origin
+from splitbrain.harness.campaigns.bisection.failure_model import has_hidden_origin, may_have_risen
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence, SearchState, Trial
 from splitbrain.harness.campaigns.bisection.reproducer_choice import (
     MAX_BATCHES_UNTIL_FIRST_FAILURE,
@@ -176,10 +177,12 @@ class FailureSearch(Search):
             return Conclusion(BisectionState.IMPOSSIBLE, reason=f"the failure did not occur in {runs}")
         if bad.skip_reason:
             return self._explain_skipped_end(self.bad_end)
+        if self._seeks_rise:
+            return replace(self._conclude_from_probabilities(may_finish=False), answer=replace(answer, is_rise=True))
         if conclusion.state != BisectionState.FOUND:
             return replace(conclusion, answer=answer)
         confirmation, group = self.state.confirmation, self._find_likeliest_group(self._estimate.probabilities)
-        if not confirmation or not confirming.does_hold(confirmation, self._error):
+        if not confirmation or not self._is_suspect_confirmed():
             return self._conclude_from_probabilities(may_finish=False)
         if self._find_second_opinion() or confirming.choose_check_of_forms(evidence, group[-1], self.bad_end):
             return self._conclude_from_probabilities(may_finish=False)
@@ -196,10 +199,15 @@ class FailureSearch(Search):
     def _enter_merge(self, merge: Conclusion, commits: Sequence[CommitEvidence]) -> None:
         super()._enter_merge(merge, commits)
         self.state.former_signatures, self.state.confirmation = merge.answer.former_signatures, None
+        self.state.rise = None
         self._update()
 
     @property
     def _may_fail_anywhere(self) -> bool:
+        return self._is_rise_the_answer or self._seeks_rise
+
+    @property
+    def _is_rise_the_answer(self) -> bool:
         return self._spec.may_fail_anywhere or self.state.follows_rise
 
     @property
@@ -310,10 +318,9 @@ class FailureSearch(Search):
         self._weigh_evidence()
         if self._adopt_related_form():
             remarks.append(f"following the related failure {self.target.failure.signature}")
-        if not self._may_fail_anywhere and any(
-            has_hidden_origin(self._evidence.get_tallies(each.name), each.batch_size) for each in self.reproducers
-        ):
+        if not self._is_rise_the_answer and self._is_origin_hidden():
             self.state.follows_rise = True
+            self.state.confirmation, self.state.rise = self.state.rise or self.state.confirmation, None
             self._weigh_evidence()
             remarks.append("the failure is older, but was much rarer: searching for the commit that made it frequent")
         first_failed = next((index for index, commit in enumerate(self.commits) if commit.failures), self.bad_end)
@@ -324,16 +331,32 @@ class FailureSearch(Search):
         if self._skip_branch_if_base_is_bad():
             self._weigh_evidence()
         self._update_confirmation()
+        if self._seeks_rise and self._is_suspect_confirmed():
+            self.state.rise, self.state.confirmation = self.state.confirmation, None
+            return [*remarks, "the suspect made the failure frequent: searching for its origin", *self._update()]
         if self.state.merge is None:
             names = (each.name for each in self.reproducers)
             self.state.jump = confirming.find_jump(self.commits, self._evidence, names, self.state.jump)
         if self._has_reused_builds and self._is_reuse_in_doubt():
             self.state.needs_clean_builds, self.state.follows_rise, self.state.confirmation = True, False, None
+            self.state.rise = None
             self.commits = separate_twins(self.commits)
             for commit in self.commits:
                 commit.trials = [trial for trial in commit.trials if not trial.is_reused]
             return [*remarks, "a reused build may be wrong: starting again with clean builds", *self._update()]
         return remarks
+
+    def _is_origin_hidden(self) -> bool:
+        if self.state.rise and self.commits[0].failures:
+            return True
+        return any(
+            has_hidden_origin(self._evidence.get_tallies(each.name), each.batch_size) for each in self.reproducers
+        )
+
+    def _is_suspect_confirmed(self) -> bool:
+        confirmation, probabilities = self.state.confirmation, self._estimate.probabilities
+        is_likely = probabilities[self._find_likeliest_group(probabilities)].sum() >= 1 - self._error
+        return bool(is_likely and confirmation and confirming.does_hold(confirmation, self._error))
 
     def _judge_trials(self) -> None:
         signatures = (self.target.failure.signature, *self.state.former_signatures)
@@ -352,9 +375,15 @@ class FailureSearch(Search):
             if not commit.is_excluded:
                 reason = commit.problem or "no run has tested the failure"
                 commit.skip_reason = "" if self._list_usable(index) else reason
+        rise = self.find_index(self.state.rise.commit) if self.state.rise else None
+        if rise is not None and not any(commit.failures for commit in self.commits[:rise]):
+            rise = self.state.rise = None  # The earlier failures have turned out to be another bug.
+        self._seeks_rise = not (rise or self._is_rise_the_answer) and any(
+            may_have_risen(evidence.get_tallies(each.name)) for each in proven
+        )
         priors = _assign_priors(self.commits, self._spec)
         self._estimate = FailureEstimate(
-            priors, evidence, proven, self._spec.usual_rate, may_fail_anywhere=self._may_fail_anywhere
+            priors, evidence, proven, self._spec.usual_rate, may_fail_anywhere=self._may_fail_anywhere, rise=rise
         )
 
     def _is_worth_confirming(self, group: range) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 
 import msgspec
@@ -22,6 +23,7 @@ from splitbrain.harness.campaigns.bisection.conclusion import (
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.util.files import JSON_READ_ERRORS, write_atomically
+from splitbrain.harness.util.stats import fisher_exact_p_value
 from splitbrain.harness.util.text import format_count
 
 BISECTIONS_FILE = "bisections.json"
@@ -29,7 +31,7 @@ BISECTIONS_FOLDER = "bisected"  # in a night's folder, for their scenarios and r
 # The runs of version 1 may have had another revision's program, and counted although they had not tested the failure.
 BISECTION_VERSION = 2
 # What a headline needs to name an unconfirmed suspect. It may reach the commit's author.
-MIN_HEADLINE_PROBABILITY, MIN_HEADLINE_FAILURES = 0.9, 2
+MIN_HEADLINE_PROBABILITY, MIN_HEADLINE_FAILURES, MAX_HEADLINE_CHANCE = 0.9, 2, 0.01
 
 
 class Trial(msgspec.Struct, omit_defaults=True):
@@ -62,6 +64,10 @@ class CommitEvidence(msgspec.Struct, omit_defaults=True):
     twins: list[CommitEvidence] = []  # see `twins.py`
 
     @property
+    def judged(self) -> int:
+        return self.failures + self.passes
+
+    @property
     def last_commit(self) -> str:
         """The parent of the next commit in the range."""
         return self.twins[-1].commit if self.twins else self.commit
@@ -84,6 +90,7 @@ class SearchState(msgspec.Struct, omit_defaults=True):
     former_signatures: tuple[str, ...] = ()  # those that were followed before the search entered a merge
     merge: Conclusion | None = None  # the answer so far, while the search is inside that merge
     jump: Jump | None = None
+    rise: Confirmation | None = None  # of the commit that made the failure frequent, while its origin is sought
 
 
 class Bisection(msgspec.Struct, frozen=True):
@@ -151,9 +158,16 @@ class Bisection(msgspec.Struct, frozen=True):
 
     @property
     def has_likely_suspect(self) -> bool:
+        """The model may expect too high a rate of a rare failure, so the plain counts must agree with it."""
         if not self.suspects or self.suspects[0].probability < MIN_HEADLINE_PROBABILITY:
             return False
-        return bool(self.limit) or self._suspect_runs.failures >= MIN_HEADLINE_FAILURES
+        if self.limit:
+            return True
+        own = self._suspect_runs
+        tested = (each for each in self.commits if each is own or not each.skip_reason)
+        parent = next((one for one, other in pairwise(tested) if other is own), own)
+        chance = fisher_exact_p_value((parent.failures, own.failures), (parent.judged, own.judged))
+        return own.failures >= MIN_HEADLINE_FAILURES and chance <= MAX_HEADLINE_CHANCE
 
     @property
     def _suspect_runs(self) -> CommitEvidence:
@@ -178,7 +192,7 @@ class Bisection(msgspec.Struct, frozen=True):
         if not self.has_likely_suspect:
             return "its commit is not known yet"
         first, runs, change = self.suspects[0], self._suspect_runs, "more frequent since" if self.is_rise else "since"
-        counts = "" if self.limit else f"it fails in {runs.failures} of {runs.failures + runs.passes} runs; "
+        counts = "" if self.limit else f"it fails in {runs.failures} of {runs.judged} runs; "
         return f"probably {change} {first.label}: {counts}{first.chance} likely, but more runs must confirm it"
 
     def describe(self) -> str:

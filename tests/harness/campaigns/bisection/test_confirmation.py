@@ -7,16 +7,19 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from benchmarks.bisected_nights import QueuePool
 from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns.bisection import confirmation
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Conclusion, Confirmation, Suspect
 from splitbrain.harness.campaigns.bisection.failure_evidence import Tally
+from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner
 from splitbrain.harness.campaigns.bisection.record import Bisection, CommitEvidence, SearchState
 from splitbrain.harness.campaigns.bisection.reproducers import RealReplays
 from splitbrain.harness.campaigns.bisection.result import summarize_search
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
+from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.stats import fisher_exact_p_value
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_bisection import LOST, ScriptedReproducer, make_run
@@ -64,6 +67,12 @@ def test_stated_error_holds_although_the_search_looks_after_every_run(rate):
     assert sum(does_ever_hold(Random(seed), rate, rate, 0.05) for seed in range(200)) <= 0.05 * 200
 
 
+@pytest.mark.parametrize("failures, holds", [(2, False), (3, True)])
+def test_three_failures_confirm_a_suspect_whose_parent_has_had_four_times_the_runs(failures, holds):
+    counts = Confirmation("suspect", "parent", "replay", failures, runs=12, parent_runs=48)
+    assert confirmation.does_hold(counts, 0.01) == holds
+
+
 def test_suspect_that_fails_far_more_often_is_confirmed():
     assert all(does_ever_hold(Random(seed), 0.6, 0.05, 0.01) for seed in range(20))
 
@@ -101,9 +110,13 @@ def test_answer_also_names_the_later_commit_that_made_it_frequent():
         assert "more frequent since 20 (Change 20)" in text
 
 
-@pytest.mark.parametrize("failures, probability, is_named", [(1, 0.95, False), (2, 0.95, True), (5, 0.77, False)])
-def test_headline_names_no_commit_for_one_failed_run_or_a_weak_suspicion(failures, probability, is_named):
-    commits = CommitEvidence("a", "Good"), CommitEvidence("b", "Guess", failures=failures, passes=3)
+@pytest.mark.parametrize(
+    "failures, passes, probability, is_named",
+    [(1, 0, 0.95, False), (2, 3, 0.95, True), (5, 3, 0.77, False), (2, 30, 0.95, False)],
+    ids=["one failure", "clear", "unlikely", "no clearer than its parent"],
+)
+def test_headline_names_no_commit_for_one_failed_run_or_a_weak_suspicion(failures, passes, probability, is_named):
+    commits = CommitEvidence("a", "Good", passes=100), CommitEvidence("b", "Guess", failures=failures, passes=passes)
     suspects = (Suspect("b", "Guess", probability),)
     bisection = Bisection(BisectionState.UNFINISHED, "sim", LOST, suspects=suspects, commits=commits)
     assert ("Guess" in bisection.summarize()) == is_named
@@ -136,12 +149,36 @@ def test_search_goes_on_if_the_parent_fails_after_all():
 
 
 def test_commit_that_makes_a_rare_bug_ten_times_as_frequent_is_not_named_for_it():
+    assert list_suspects(bisect(fail_every_nth(lambda index: 1 if index >= 20 else 10 * (index >= 10)))) == [10]
+
+
+def fail_every_nth(period_of):
     def run_commit(index):
         runs[index] += 1
-        return make_run(LOST) if index >= 20 or (index >= 10 and not runs[index] % 10) else make_run()
+        return make_run(LOST) if period_of(index) and not runs[index] % period_of(index) else make_run()
 
     runs = Counter()
-    assert list_suspects(bisect(run_commit)) == [10]
+    return run_commit
+
+
+@pytest.mark.parametrize("origin, culprit", [(0, 20), (10, 10)], ids=["older than the range", "within the range"])
+def test_rise_is_confirmed_before_its_origin_is_sought(origin, culprit):
+    search = make_search(script(fail_every_nth(lambda index: 1 if index >= 20 else 15 * (index >= origin))))
+    record(search, 30, *[make_run(LOST)] * 4)
+    record(search, 15, *[make_run()] * 14, make_run(LOST))
+    FailureRunner(search, QueuePool(search.reproducers), SilentProgress()).run_search(lambda _: search.run_count < 50)
+    assert (search.is_finished, search.state.rise.commit) == (False, "20")
+    assert "far more frequent since 20 (Change 20)" in store(search).summarize()
+    assert list_suspects(finish(search)) == [culprit]
+    assert search.conclude().answer.is_rise == (culprit == 20)
+
+
+@pytest.mark.parametrize("period, state", [(1, BisectionState.FOUND), (6, BisectionState.OLDER)])
+def test_early_failure_of_the_good_end_does_not_hide_a_rise(period, state):
+    search = make_search(script(fail_every_nth(lambda index: period if index >= 20 else 6)))
+    record(search, 30, make_run(LOST), make_run(LOST))
+    record(search, 0, *[make_run()] * 5, make_run(LOST))
+    assert finish(search).conclude().state == state
 
 
 @pytest.mark.parametrize("error, passes", [(0.01, 22), (0.001, 44)])
