@@ -24,7 +24,15 @@ from benchmarks.guilty_commits.repositories import (
     write_repository,
 )
 from benchmarks.guilty_commits.table import format_table
-from benchmarks.guilty_commits.verdicts import Answer, Details, Suspect, Verdict, judge_night
+from benchmarks.guilty_commits.verdicts import (
+    Answer,
+    Details,
+    SearchState,
+    Suspect,
+    Verdict,
+    judge_night,
+    names_innocent,
+)
 
 SEEDS = range(1000, 1060)
 LOSS = "adapter: lost-update"
@@ -126,6 +134,35 @@ def test_a_right_answer_after_ten_minutes_is_late():
     assert judge_night(make_example(), list("01234567"), [answer(LOSS, 3)], seconds=601) == Verdict.LATE
 
 
+@pytest.mark.parametrize("commit, verdict", [("3", Verdict.RISE), ("5", Verdict.UNSOLVED)])
+def test_a_confirmed_rise_is_counted_apart(commit, verdict):
+    unfinished = Answer("unfinished", LOSS, search=SearchState(Suspect(commit)))
+    assert judge_night(make_example(), list("01234567"), [unfinished], seconds=600) == verdict
+
+
+@pytest.mark.parametrize(
+    "headline, is_wrong",
+    [
+        ("Probably since {3} (Bug): it fails in 2 of 2 runs", False),
+        ("Probably since {5} (Note): it fails in 2 of 2 runs", True),
+        ("Since one of 2 commits, which no run can tell apart: {4} (Revert) and {3} (Bug)", False),
+        ("Since {3} (Bug): it fails; probably far more frequent since {5} (Note)", True),
+        ("Since {7} (Merge)", False),
+        ("First seen on Monday (build {5})", False),
+        ("Older than these commits: the good end of {0}..{5} has it too", False),
+    ],
+)
+def test_headlines_are_judged(headline, is_wrong):
+    hashes = [digit * 40 for digit in "01234567"]
+    assert names_innocent(make_example(), hashes, headline.format(*(each[:12] for each in hashes))) == is_wrong
+
+
+def test_the_older_bug_is_in_the_good_commit_only_with_its_trap():
+    for history in map(draw_history, SEEDS):
+        has_bug = "if (main_die" in history.render_files(history.good)[history.bugs[0].change.path]
+        assert has_bug == (Trap.OLDER_BUG in history.traps)
+
+
 def test_the_merge_of_the_main_bug_solves_nothing():
     history = make_example()
     history.bugs.reverse()
@@ -148,6 +185,8 @@ if Path("../hang").exists() and Path("../hang").read_text() == Path.cwd().name:
 head = subprocess.check_output(["git", "-C", "store", "rev-parse", "HEAD"], text=True).strip()
 entry = {"state": "found", "signature": "lost-update", "suspects": [{"commit": head}], "runs": 7}
 Path("results/nightly/bisections.json").write_text(json.dumps([entry]))
+Path("results/nightly-2").mkdir()
+Path("results/nightly-2/summary.md").write_text(f"# Campaign\\n\\n## New: a loss\\n\\nSince {head[:12]} (Head).\\n")
 sys.exit(1)
 """
 
@@ -178,4 +217,4 @@ def test_an_interruption_ends_the_night_and_only_its_repository_starts_anew(tmp_
     (tmp_path / "hang").unlink()
     results = asyncio.run(play())
     assert (tmp_path / "calls").read_text().split() == ["1000"] * 2 + ["1001"] * 4
-    assert "| all | 0 of 2 [0, 66 %] | 2 of 2 [34, 100 %] | 7 |" in format_table(results)
+    assert f"| all |{' 0 of 2 [0, 66 %] |' * 2}{' 2 of 2 [34, 100 %] |' * 2} 7 |" in format_table(results)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import StrEnum
 from random import Random
 from typing import NamedTuple
 
+NOTES = "NOTES"
 SERVER = "server.c"
 LIBRARY = "deps/table/table.c"
 
@@ -61,10 +63,10 @@ def identify_bug(signature: str) -> set[BugKind]:
     return set()
 
 
-def draw_harmless_change(rng: Random) -> Change:
-    number = rng.randrange(10_000)
-    path = rng.choice(["NOTES", SERVER, LIBRARY])
-    return Change(f"Add note {number} to {path}", path, "", f"/* Note {number}. */\n")
+def draw_harmless_change(rng: Random, paths: Sequence[str]) -> Change:
+    """It changes the program, unless it is in the notes."""
+    number, path = rng.randrange(10_000), rng.choice(paths)
+    return Change(f"Add note {number} to {path}", path, "", f"static int note_{number};\n")
 
 
 RENAME_DATA_FILE = Change("Rename the data file", SERVER, 'table_open("state")', 'table_open("values")')

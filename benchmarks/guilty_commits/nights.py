@@ -1,4 +1,7 @@
-"""Plays a green night and a red one in a drawn repository, through Splitbrain's command line alone."""
+"""Plays a green night and a red one in a drawn repository, through Splitbrain's command line alone.
+
+If the red one leaves a bisection unfinished, a further night continues it. That one counts only if it is wrong.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import contextlib
 import json
 import math
 import os
+import re
 import shutil
 import signal
 import time
@@ -25,7 +29,14 @@ from benchmarks.guilty_commits.repositories import (
     make_git_environment,
     write_repository,
 )
-from benchmarks.guilty_commits.verdicts import MAX_NIGHT_SECONDS, Answer, Verdict, is_caused_by, judge_night
+from benchmarks.guilty_commits.verdicts import (
+    MAX_NIGHT_SECONDS,
+    Answer,
+    Verdict,
+    is_caused_by,
+    judge_night,
+    names_innocent,
+)
 
 MAX_NIGHTS = 6  # of each colour
 MISS_CHANCE = 0.1  # that a red night's seeds all miss the main bug
@@ -33,6 +44,8 @@ MIN_RED_SEEDS = 4
 NIGHT_TIMEOUT_SECONDS = 1.5 * MAX_NIGHT_SECONDS
 STOP_SECONDS = 15
 CMAKE_COMMAND = '("sh", "-c", "cmake -S . -B build && cmake --build build")'
+BUILD_OUTPUTS = '    build_outputs = ("build/server",)\n'
+HEADLINE = re.compile(r"^## (.*\n\n.*)", re.MULTILINE)  # the first title of summary.md, and the line below it
 CAMPAIGN = """\
 name = "nightly"
 time = "10m"
@@ -61,8 +74,9 @@ class Result(msgspec.Struct, frozen=True):
     bug: BugKind
     percent: int
     verdict: Verdict
-    seconds: float  # of the last red night
+    seconds: float  # of the first red night with the main bug
     answers: list[Answer]  # of that night
+    wrong_headlines: list[str] = []  # of all nights
 
     @property
     def runs(self) -> int:
@@ -96,8 +110,16 @@ async def play_repository(seed: int, folder: Path, settings: Settings) -> Result
         verdict = judge_night(history, hashes, answers, seconds)
         # A night that has missed the main bug may still accuse a commit of the second one.
         if verdict == Verdict.WRONG or any(is_caused_by(signature, main) for signature in signatures):
-            return Result(seed, history.traps, main.kind, main.percent, verdict, seconds, answers)
-    raise NightError(f"no night has shown the bug; see the logs in {folder}")
+            break
+    else:
+        raise NightError(f"no night has shown the bug; see the logs in {folder}")
+
+    if any(answer.state == "unfinished" for answer in answers):
+        await play_night(folder, "further.log", settings)
+        if judge_night(history, hashes, read_night(folder / "results/nightly")[1], seconds) == Verdict.WRONG:
+            verdict = Verdict.WRONG
+    wrong = [each for each in read_headlines(folder / "results") if names_innocent(history, hashes, each)]
+    return Result(seed, history.traps, main.kind, main.percent, verdict, seconds, answers, wrong)
 
 
 def prepare_folder(history: History, folder: Path) -> list[str]:
@@ -108,6 +130,8 @@ def prepare_folder(history: History, folder: Path) -> list[str]:
     adapter = (PACKAGE / "adapter.py").read_text()
     if Trap.CMAKE in history.traps:
         adapter = adapter.replace('("make",)', CMAKE_COMMAND)
+    if Trap.SAME_PROGRAM in history.traps:
+        adapter = adapter.replace("    make = ", f"{BUILD_OUTPUTS}    make = ")
     (folder / "adapter.py").write_text(adapter)
     if Trap.WEAK_REPLAY in history.traps:
         (folder / "used_seeds").mkdir()
@@ -125,6 +149,12 @@ def read_night(night: Path) -> tuple[list[str], list[Answer]]:
     groups = json.loads(findings.read_bytes())["groups"] if findings.exists() else []
     answers = msgspec.json.decode(bisections.read_bytes(), type=list[Answer]) if bisections.exists() else []
     return [group["signature"] for group in groups] + [answer.signature for answer in answers], answers
+
+
+def read_headlines(results: Path) -> list[str]:
+    """Returns that of each night, as its readers see it."""
+    summaries = (path.read_text() for path in sorted(results.glob("nightly-*/summary.md")))
+    return [" ".join(match[1].replace("\\", "").split()) for match in map(HEADLINE.search, summaries) if match]
 
 
 async def play_night(folder: Path, log_name: str, settings: Settings) -> int:

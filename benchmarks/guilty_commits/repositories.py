@@ -33,6 +33,8 @@ class Trap(StrEnum):
     WEAK_REPLAY = "weak replay"
     BROKEN_BUILDS = "broken builds"
     SECOND_BUG = "second bug"
+    OLDER_BUG = "rare older bug"  # with the main bug's signature
+    SAME_PROGRAM = "commits that change no program"  # Most are such, and the adapter names the build's outputs.
 
 
 class Commit(NamedTuple):
@@ -86,7 +88,7 @@ class History:
     def render_files(self, index: int) -> dict[str, str]:
         files = {name: (PACKAGE / "store" / name).read_text() for name in STORE_FILES}
         files |= {name: (PACKAGE / "builds" / source).read_text() for name, source in self._select_build().items()}
-        files |= {".gitignore": "/build/\n", "NOTES": ""}
+        files |= {".gitignore": "/build/\n", changes.NOTES: ""}
         for change in self.list_changes(index):
             files[change.path] = change.apply(files[change.path])
         return files
@@ -100,7 +102,7 @@ class History:
 
 
 def draw_history(seed: int) -> History:
-    rng = Random(seed)
+    rng, later_rng = Random(seed), Random(f"{seed} later")  # Further traps leave the others of a seed as they are.
     choices = [
         rng.choice([None, Trap.BUNDLED_LIBRARY, Trap.CMAKE_ONCE, Trap.CMAKE]),
         rng.choice([None, None, Trap.RENAMED_FILE, Trap.RENAMED_ASSERTION]),
@@ -108,15 +110,18 @@ def draw_history(seed: int) -> History:
         Trap.WEAK_REPLAY if rng.random() < 0.25 else None,
         Trap.BROKEN_BUILDS if rng.random() < 0.4 else None,
         Trap.SECOND_BUG if rng.random() < 0.3 else None,
+        Trap.OLDER_BUG if later_rng.random() < 0.25 else None,
+        Trap.SAME_PROGRAM if later_rng.random() < 0.3 else None,
     ]
     traps = [trap for trap in choices if trap]
     history = History(traps, _draw_bugs(rng, traps))
-    history.good = history.add_commits(0, _draw_harmless_changes(rng, 3))
+    older = [_draw_older_bug(later_rng, history.bugs[0])] if Trap.OLDER_BUG in traps else []
+    history.good = history.add_commits(0, [*older, *_draw_harmless_changes(rng, history, 3)])
     size = rng.randint(8, 30)
     if Trap.PULL in traps:
         _add_pull(rng, history, _draw_changes(rng, history, size - 1))
     elif Trap.BRANCH in traps:
-        meanwhile = _draw_harmless_changes(rng, rng.randint(1, 3))
+        meanwhile = _draw_harmless_changes(rng, history, rng.randint(1, 3))
         _add_branch(rng, history, _draw_changes(rng, history, size - 1 - len(meanwhile)), meanwhile)
     else:
         history.add_commits(history.good, _draw_changes(rng, history, size))
@@ -141,8 +146,15 @@ def _draw_bugs(rng: Random, traps: list[Trap]) -> list[Bug]:
     return bugs
 
 
-def _draw_harmless_changes(rng: Random, count: int) -> list[Change]:
-    return [changes.draw_harmless_change(rng) for _ in range(count)]
+def _draw_older_bug(rng: Random, main: Bug) -> Change:
+    """It shows in 1 to 5 % of the runs, and at most a tenth as often as the main bug."""
+    percent = rng.randint(1, min(5, main.percent // 10))
+    return changes.plant_bug(main.kind, "main_die", percent)._replace(subject="Take a shortcut")
+
+
+def _draw_harmless_changes(rng: Random, history: History, count: int) -> list[Change]:
+    paths = changes.NOTES, changes.SERVER, changes.NOTES if Trap.SAME_PROGRAM in history.traps else changes.LIBRARY
+    return [changes.draw_harmless_change(rng, paths) for _ in range(count)]
 
 
 def _draw_changes(rng: Random, history: History, count: int) -> list[Change]:
@@ -159,7 +171,7 @@ def _draw_changes(rng: Random, history: History, count: int) -> list[Change]:
     sequences = [[main.change, *later]]
     sequences += [[bug.change, bug.change.revert()][: rng.randint(1, 2)] for bug in others]
     breaks_build = Trap.BROKEN_BUILDS in history.traps
-    edits = _draw_harmless_changes(rng, count - sum(map(len, sequences)) - 2 * breaks_build)
+    edits = _draw_harmless_changes(rng, history, count - sum(map(len, sequences)) - 2 * breaks_build)
     for sequence in sequences:
         positions = sorted(rng.sample(range(len(edits) + len(sequence)), len(sequence)))
         for position, change in zip(positions, sequence, strict=True):

@@ -1,7 +1,8 @@
-"""Judges the entries of a night's bisections.json against the commits that really brought the bugs."""
+"""Judges a night's headline, and the entries of its bisections.json, against the commits that brought the bugs."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from enum import StrEnum
 
@@ -11,11 +12,13 @@ from benchmarks.guilty_commits.changes import identify_bug
 from benchmarks.guilty_commits.repositories import Bug, History
 
 MAX_NIGHT_SECONDS = 600
+NAMED_COMMIT = re.compile(r"\b([0-9a-f]{12}) \(")  # A build or a range has no subject after its hash.
 
 
 class Verdict(StrEnum):
     SOLVED = "solved"
     LATE = "late"  # right, but the night took too long
+    RISE = "rise"  # The guilty commit is confirmed as the rise, and the search for an older bug's origin goes on.
     UNSOLVED = "unsolved"
     WRONG = "wrong"  # An innocent commit was named.
 
@@ -30,6 +33,10 @@ class Details(msgspec.Struct, frozen=True):
     has_own_signature: bool = True
 
 
+class SearchState(msgspec.Struct, frozen=True):
+    rise: Suspect | None = None
+
+
 class Answer(msgspec.Struct, frozen=True):
     """An entry of bisections.json."""
 
@@ -39,6 +46,7 @@ class Answer(msgspec.Struct, frozen=True):
     runs: int = 0
     reason: str = ""
     details: Details = msgspec.field(default=Details(), name="answer")
+    search: SearchState = SearchState()
 
 
 def is_caused_by(signature: str, bug: Bug) -> bool:
@@ -51,7 +59,20 @@ def judge_night(history: History, hashes: list[str], answers: Sequence[Answer], 
         return Verdict.WRONG
     if any(verdict == Verdict.SOLVED and is_caused_by(each.signature, history.bugs[0]) for each, verdict in verdicts):
         return Verdict.SOLVED if seconds <= MAX_NIGHT_SECONDS else Verdict.LATE
-    return Verdict.UNSOLVED
+    rises = (each.search.rise for each in answers if is_caused_by(each.signature, history.bugs[0]))
+    guilty = hashes[history.find_guilty(history.bugs[0])]
+    return Verdict.RISE if any(rise and rise.commit == guilty for rise in rises) else Verdict.UNSOLVED
+
+
+def names_innocent(history: History, hashes: list[str], headline: str) -> bool:
+    """Whether any of its clauses names commits, however cautiously, and none of them has brought a bug."""
+    indexes = {commit[:12]: index for index, commit in enumerate(hashes)}
+    guilty = [history.find_guilty(bug) for bug in history.bugs]
+    clauses = ([indexes[name] for name in NAMED_COMMIT.findall(clause)] for clause in headline.split("; "))
+    return any(
+        named and not any(each == commit or _is_merged_by(history, commit, each) for each in named for commit in guilty)
+        for named in clauses
+    )
 
 
 def judge_answer(history: History, hashes: list[str], answer: Answer) -> Verdict:
