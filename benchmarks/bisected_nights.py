@@ -29,9 +29,9 @@ from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, run_batch_job
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
 from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
-from splitbrain.harness.campaigns.bisection.night_search import OLDER_PRIOR
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.reproducers import REPLAY, Reproducer
+from splitbrain.harness.campaigns.bisection.stored_search import OLDER_PRIOR
 from splitbrain.harness.campaigns.executors.local_process_pool import WorkerPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.sightings import GroupStatus

@@ -24,6 +24,7 @@ from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
+from splitbrain.harness.campaigns.bisection.stored_search import find_stored_search
 from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.commands.run_options import (
@@ -64,6 +65,8 @@ HELP = """Find the commit that introduced a failure, even an intermittent one, o
 With --run, the failing run is repeated on revisions between a good and a bad one. If that seldom fails, or does not fit
 a revision, fresh seeds take over. A commit is named only once new runs of it and of its parent have confirmed it. With
 --limit, each revision runs side by side with the good one, as in `compare`.
+
+If the run is one of a campaign whose bisection of it is unfinished, the runs of that bisection count too.
 
 Revisions that do not build or start are skipped. To bisect your own store, give its adapter a `repository`: see
 docs/bisect.md.
@@ -188,11 +191,19 @@ def _bisect_failure(good: str, bad: str, run: str, cluster: str, error: float, j
     if cluster == "sim":
         require_builtin_store(scenario, run)
     history, commits = _open_range(scenario.plan, good, bad, progress)
-    replays = make_replays(REPLAY, source, cluster, out.absolute(), progress)
-    reproducers = [replays, FreshSeeds(replays.plan)]
     spec = FailureSearchSpec(error, may_adopt_related_form=True, is_renamed=history.is_renamed)
-    search = FailureSearch(commits, BisectedFailure.of(scenario, cluster), reproducers, spec)
-    runner = FailureRunner(search, make_local_pool(reproducers, jobs), progress)
+    if stored := find_stored_search(source, cluster):
+        runs = format_count(stored.bisection.runs, "run")
+        progress.print_message(f"continuing the bisection of {stored.folder.name}, which has had {runs}")
+        if (commits[0].commit, history.repository.resolve_commit(bad)) != (stored.bisection.good, stored.bisection.bad):
+            stored = stored.change_range(commits)
+        search = stored.resume(spec, out.absolute(), progress)
+    else:
+        replays = make_replays(REPLAY, source, cluster, out.absolute(), progress)
+        search = FailureSearch(
+            commits, BisectedFailure.of(scenario, cluster), [replays, FreshSeeds(replays.plan)], spec
+        )
+    runner = FailureRunner(search, make_local_pool(search.reproducers, jobs), progress)
     with contextlib.suppress(KeyboardInterrupt):
         search.run_into_merges(runner.run_search, history, progress)
     conclusion = search.conclude()

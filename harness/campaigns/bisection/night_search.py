@@ -12,10 +12,9 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
-from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.failure_runner import FailureRunner, make_local_pool
-from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch, FailureSearchSpec
+from splitbrain.harness.campaigns.bisection.failure_search import FailureSearchSpec
 from splitbrain.harness.campaigns.bisection.record import (
     BISECTIONS_FOLDER,
     Bisection,
@@ -23,11 +22,12 @@ from splitbrain.harness.campaigns.bisection.record import (
     SearchState,
     StoredReproducer,
 )
-from splitbrain.harness.campaigns.bisection.reproducers import REPLAY, FreshSeeds, Reproducer, make_replays
+from splitbrain.harness.campaigns.bisection.reproducers import REPLAY
 from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search, describe_doubt
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
+from splitbrain.harness.campaigns.bisection.stored_search import StoredSearch
 from splitbrain.harness.campaigns.bisection.subjects import Subject
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
@@ -35,7 +35,6 @@ from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -45,8 +44,6 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A rare bug is often first seen long after its commit, however clean the good end has looked.
-OLDER_PRIOR = 0.3
 MAX_BATCHES = 1_000  # in all nights, so that no bisection takes its share of the budget forever
 SAVE_INTERVAL_SECONDS = 5
 UNFINISHED_REASON = "the next night continues it"
@@ -120,34 +117,16 @@ class NightSearch:
         self, has_time_for: HasTime, max_jobs: int, culprits: frozenset[str], progress: ProgressReporter
     ) -> None:
         bisection = self.bisection
-        reproducers = [self._make_reproducer(name, stored, progress) for name, stored in bisection.reproducers.items()]
-        if not reproducers:
+        if not bisection.reproducers:
             reason = "its scenario cannot be read any more"
             self.bisection = replace(bisection, state=BisectionState.IMPOSSIBLE, reason=reason, search=SearchState())
             return
-        spec = FailureSearchSpec(
-            older_prior=OLDER_PRIOR,
-            culprits=culprits,
-            usual_rate=bisection.rate,
-            may_fail_anywhere=bisection.may_fail_anywhere,
-            is_renamed=self._history.is_renamed,
-        )
-        signature = bisection.signature.removeprefix(self._prefix)
-        failure = Failure(signature, is_unexplained=bisection.is_unexplained)
-        target = BisectedFailure(failure, bisection.known)
-        search = FailureSearch(bisection.commits, target, reproducers, spec, bisection.runs, bisection.search)
-        runner = FailureRunner(search, make_local_pool(reproducers, max_jobs), progress)
-        self._run_search(
-            search, runner, has_time_for, MAX_BATCHES * max(each.batch_size for each in reproducers), progress
-        )
-
-    def _make_reproducer(self, name: str, stored: StoredReproducer, progress: ProgressReporter) -> Reproducer:
-        out, plan, counts = self._folder / BISECTIONS_FOLDER, self._cell.plan, (stored.failures, stored.runs)
-        if not stored.scenario:
-            plan = replace(self._cell.make_plan_for_seed(plan.seed, str(out)), seconds=stored.seconds or plan.seconds)
-            return FreshSeeds(plan, counts, keeps_passes=False)
-        source = load_run_or_scenario_to_replay(out, str(self._folder / stored.scenario))
-        return make_replays(name, source, plan.cluster, out, progress, counts, keeps_passes=False)
+        spec = FailureSearchSpec(culprits=culprits, is_renamed=self._history.is_renamed)
+        stored = StoredSearch(bisection, self._cell, self._folder)
+        search = stored.resume(spec, self._folder / BISECTIONS_FOLDER, progress)
+        runner = FailureRunner(search, make_local_pool(search.reproducers, max_jobs), progress)
+        max_runs = MAX_BATCHES * max(each.batch_size for each in search.reproducers)
+        self._run_search(search, runner, has_time_for, max_runs, progress)
 
     def _run_search(
         self,
@@ -214,9 +193,8 @@ class NightSearch:
             return self._history.format_show_command(bisection.suspects[0].commit, bisection.answer.last_good)
         if bisection.state == BisectionState.OLDER:
             return ""
-        failed = (each.commit for each in bisection.commits[1:] if each.failures and not each.is_on_branch)
-        bad = next(failed, bisection.bad)
-        words = [PROGRAM, "bisect", "--good", bisection.good[:SHORT_HASH_LENGTH], "--bad", bad[:SHORT_HASH_LENGTH]]
+        good, bad = bisection.good[:SHORT_HASH_LENGTH], bisection.bad[:SHORT_HASH_LENGTH]
+        words = [PROGRAM, "bisect", "--good", good, "--bad", bad]
         if bisection.limit:
             return shlex.join([*words, "--limit", bisection.limit, *_list_slowdown_options(self._cell.plan)])
         if bisection.scenario and not bisection.may_fail_anywhere:

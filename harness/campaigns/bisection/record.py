@@ -112,6 +112,7 @@ class Bisection(msgspec.Struct, frozen=True):
     command: str = ""  # shows the change that was found, or goes on by hand, or else starts the next night
     other_failures: tuple[str, ...] = ()  # the signatures of further violations in its runs, on any commit
     status: GroupStatus | None = None  # of the failure, when its bisection began
+    shared_with: str = ""  # the signature of the failure whose bisection stands for this one's
     # The rest lets the next night go on.
     version: int = 1
     commits: tuple[CommitEvidence, ...] = ()  # the good end first

@@ -4,6 +4,11 @@ A *subject* is a period (`history/periods.py`) of a failure that is new, back or
 unfinished bisection goes on until its failure is gone, or is marked as fixed and stays away. An answer is carried from
 night to night while its period lasts, unless its commits have left the branch.
 
+One bug can give several failures. A failure *shares* the bisection of another if their anomalies are related, both
+began in the same night, and most of its runs tonight have the other too. It then has no runs of its own, so nothing is
+left to continue when the other is gone. That is decided anew in each night that has it. Two bugs can look like that, so
+the other's commit is not stated as its own.
+
 Nothing that release 1.3 has found out is trusted. Its unfinished bisections start again, and its answers lapse.
 """
 
@@ -46,7 +51,7 @@ from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.samples import list_risen_cells
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
-from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket
+from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket, RunId
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.marks import KnownFailure
@@ -69,6 +74,27 @@ class Subject(NamedTuple):
     is_urgent: bool = False
 
 
+class _Row(NamedTuple):
+    subject: Subject
+    failure: FailureState
+    buckets: Sequence[FailureBucket]
+
+    @property
+    def runs(self) -> set[tuple[int, RunId]]:
+        """Tonight's, by cell."""
+        return {(bucket.cell, run) for bucket in self.buckets for run in bucket.run_ids}
+
+    def may_share_with(self, other: _Row) -> bool:
+        own, shared = self.subject.bisection, other.subject.bisection
+        is_one_cause = (
+            are_similar(own.signature, shared.signature)
+            and (own.status, own.is_unexplained) == (shared.status, shared.is_unexplained)
+            and self.failure.period.first.number == other.failure.period.first.number
+            and 2 * len(self.runs & other.runs) > len(self.runs)
+        )
+        return own.is_open and not own.runs and has_result(shared) and is_one_cause
+
+
 class SubjectFinder:
     def __init__(self, folder: Path, metadata: CampaignMetadata, commit_log: CommitLog, *, has_workers: bool) -> None:
         self._folder = folder
@@ -83,12 +109,13 @@ class SubjectFinder:
         """Returns slowdowns and urgent failures first, and then the most frequent, which take the fewest runs."""
         night = sketch_night(self._metadata, results, known)
         lives = derive_lives_until(self._folder, self._metadata.campaign, night, known)
-        subjects: list[Subject] = []
+        rows: list[_Row] = []
         for failure in list_failures(lives.values()):
             buckets = self._list_buckets(results, failure)
             subject = self._find_failure_subject(failure, buckets, known)
-            if subject and not any(each.bisection == subject.bisection for each in subjects):
-                subjects.append(self._add_reproducers(subject._replace(is_urgent=_is_urgent(failure)), results))
+            if subject and not any(each.subject.bisection == subject.bisection for each in rows):
+                rows.append(_Row(subject._replace(is_urgent=_is_urgent(failure)), failure, buckets))
+        subjects = [self._add_reproducers(subject, results) for subject in _share_bisections(rows)]
         subjects += [each for each, folder in self._slowdowns if folder == self._folder or each.bisection.is_open]
         cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)
         for index, comparison in zip(cells, comparisons, strict=False):
@@ -290,6 +317,24 @@ class SubjectFinder:
             if is_same and folder in last_night and parse_performance_limits(earlier.limit).items() & limits.items():
                 return subject
         return Subject(bisection, cell_index)
+
+
+def _share_bisections(rows: Sequence[_Row]) -> list[Subject]:
+    """The one that has begun stays, or else that of the most frequent failure, or of the one that names its run."""
+
+    def rank(row: _Row) -> tuple[bool, int, bool]:
+        return not row.subject.bisection.runs, -len(row.runs), not row.failure.group.is_primary
+
+    separate: list[_Row] = []
+    subjects = [row.subject for row in rows]
+    for index, row in sorted(enumerate(rows), key=lambda each: rank(each[1])):
+        if other := next((each.subject.bisection for each in separate if row.may_share_with(each)), None):
+            reason = f"it comes in the same runs as {other.signature}, and shares the bisection of that failure"
+            own = replace(row.subject.bisection, commits=(), suspects=(), command="", shared_with=other.signature)
+            subjects[index] = Subject(replace(own, state=BisectionState.IMPOSSIBLE, reason=reason), row.subject.cell)
+        else:
+            separate.append(row)
+    return subjects
 
 
 def _describe_changes(files: Sequence[str]) -> str:

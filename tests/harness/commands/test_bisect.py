@@ -1,6 +1,7 @@
 """Tests the `bisect` command, also on a real store in a repository of its own."""
 
 import json
+import shlex
 import subprocess
 import sys
 
@@ -231,3 +232,28 @@ def test_sigterm_during_a_bisection_ends_a_real_night(splitbrain, tmp_path, stor
         rest = night.stderr.read()
     assert (night.returncode, "experiment 1 of" in rest) == (1, False)
     assert json.loads((tmp_path / "results/nightly/bisections.json").read_text())[0]["state"] == "unfinished"
+
+
+@pytest.mark.thorough
+@pytest.mark.slow
+def test_real_night_is_continued_by_hand_and_blames_no_commit_with_the_same_program(splitbrain, tmp_path, store):
+    outputs = '    build_outputs = ["built.py"]\n    make = '
+    (tmp_path / "adapter.py").write_text(STICKY_ADAPTER.replace("    make = ", outputs))
+    bad = FILE_SERVER.replace("assert True", "assert False")
+    commits = create_repository(tmp_path / "store", [FILE_SERVER, FILE_SERVER, bad, bad, bad])
+    (tmp_path / "nightly.toml").write_text(NIGHT)
+    command = ("campaign", str(tmp_path / "nightly.toml"), "--skip-experiments", *store[-2:])
+    run_git(tmp_path / "store", "checkout", "--quiet", commits[0])
+    splitbrain(*command)
+    run_git(tmp_path / "store", "checkout", "--quiet", commits[-1])
+    (tmp_path / "store/built.py").unlink()
+    with subprocess.Popen([sys.executable, "-m", "splitbrain", *command], stderr=subprocess.PIPE, text=True) as night:
+        assert any(": fails in " in line for line in night.stderr)
+        night.terminate()
+        night.stderr.read()
+    (stored,) = json.loads((tmp_path / "results/nightly/bisections.json").read_text())
+    result = splitbrain(*shlex.split(stored["command"])[1:], "--error", "0.2", "--jobs", "3", *store[-2:], "--json")
+    assert result.returncode == 0, result.stderr
+    assert f"which has had {format_count(stored['runs'], 'run')}" in result.stderr
+    found = json.loads(result.stdout)
+    assert ([each["commit"] for each in found["commits"]], found["answer"]["last_good"]) == ([commits[2]], commits[1])

@@ -19,7 +19,7 @@ from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.adapters.preparation.git_builds import Repository
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns import commit_log, job_dispatcher, jobs
-from splitbrain.harness.campaigns.bisection import night, night_search, slowdown_runner, subjects
+from splitbrain.harness.campaigns.bisection import night, night_search, slowdown_runner, stored_search, subjects
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState, Suspect
 from splitbrain.harness.campaigns.bisection.failure_runner import run_batch_job
 from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch
@@ -35,6 +35,7 @@ from splitbrain.harness.campaigns.history.records import ComparedBuilds, name_co
 from splitbrain.harness.campaigns.output import writer
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.commands import bisect as command
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import FailedCheck
@@ -71,6 +72,7 @@ class Project:
         self.commits = create_repository(self.clone, [str(number) for number in range(16)])
         self._monkeypatch = monkeypatch
         self.first_bad = 6
+        self.signature = LOST
         self.replays_fail = True
         self.broken: set[str] = set()  # the commits that do not build
         self.now = 0.0
@@ -87,9 +89,13 @@ class Project:
             monkeypatch.setattr(writer, page, lambda *_: "")
         monkeypatch.setattr(job_dispatcher, "write_campaign_outputs", lambda _: None)
         monkeypatch.setattr(commit_log, "open_store_history", lambda *_: StoreHistory(Repository(self.clone, "store")))
-        monkeypatch.setattr(night_search, "make_replays", self._make_replays)
-        monkeypatch.setattr(night_search, "FreshSeeds", self._make_fresh_seeds)
-        monkeypatch.setattr(night_search, "make_local_pool", lambda each, _: InlinePool(partial(run_batch_job, each)))
+        monkeypatch.setattr(stored_search, "make_replays", self._make_replays)
+        monkeypatch.setattr(stored_search, "FreshSeeds", self._make_fresh_seeds)
+        monkeypatch.setattr(command, "open_store_history", commit_log.open_store_history)
+        monkeypatch.setattr(command, "make_replays", lambda *arguments: self._make_replays(*arguments, (0, 0)))
+        monkeypatch.setattr(command, "FreshSeeds", lambda plan: self._make_fresh_seeds(plan, (0, 0)))
+        for module in (night_search, command):
+            monkeypatch.setattr(module, "make_local_pool", lambda each, _: InlinePool(partial(run_batch_job, each)))
 
     def _make_replays(self, name, *arguments, **_):
         return ScriptedReproducer(partial(self.run_commit, name), self.broken, name=name, earlier_counts=arguments[-1])
@@ -103,14 +109,16 @@ class Project:
         self.now += RUN_SECONDS
         self.bisected.append(kind)
         is_bad = self.has_bug(commit) and (self.replays_fail or kind != "replay")
-        return make_run(LOST) if is_bad else make_run()
+        return make_run(self.signature) if is_bad else make_run()
 
     def has_bug(self, commit):
         return StoreHistory(Repository(self.clone, "store")).is_ancestor(self.commits[self.first_bad], commit)
 
     def play(self, head, failures=0, *, time="2h", dirty=False, matrix=None, **fields) -> list[Bisection]:
-        """The first runs of the night fail."""
-        fake = FakeRunner(lambda _: make_run(LOST).findings if len(fake.runs) <= failures else None)
+        """The first runs of the night fail. `failures` is their number, or the signatures of each."""
+        failed = [[LOST]] * failures if isinstance(failures, int) else failures
+        findings = iter([make_run(*signatures).findings for signatures in failed])
+        fake = FakeRunner(lambda _: next(findings, None))
 
         def run_on_head(plan, progress, argv):
             self.now += RUN_SECONDS
@@ -128,6 +136,10 @@ class Project:
 
     def mark(self, status: str) -> None:
         (self.folder / "known.toml").write_text(f'[[failure]]\nsignature = "{LOST}"\nstatus = "{status}"\n')
+
+    def bisect_by_hand(self, good, bad, run, cluster=""):
+        self.bisected.clear()
+        return command._bisect_failure(good, bad, str(run), cluster, 0.01, 0, self.folder / "results")
 
     def find_culprit(self, bisections: list[Bisection]) -> int:
         (bisection,) = bisections
@@ -354,6 +366,88 @@ def test_unfinished_bisection_goes_on_with_only_the_files_that_ci_keeps(project)
     assert bisections[0].runs == 6 + len(project.bisected)
     assert project.report.outcome == Outcome.PASS
     assert project.play(14, matrix=Matrix(seeds="1")) == []
+
+
+def test_command_of_an_unfinished_bisection_continues_it(project):
+    project.play(0)
+    (first,) = project.play(12, 4, time="20m")
+    _, _, _, good, _, bad, _, scenario = shlex.split(first.command)
+    assert (first.state, good, bad) == (UNFINISHED, first.good[:12], first.bad[:12])
+    result, continued_runs = project.bisect_by_hand(good, bad, scenario), len(project.bisected)
+    assert (result.is_found, result.suspects[0].commit) == (True, project.commits[6])
+    assert (result.runs, read_bisections(project.report.folder)) == (first.runs + continued_runs, [first])
+    result = project.bisect_by_hand(good, bad, shutil.copy(scenario, project.folder))
+    assert (result.is_found, result.runs) == (True, len(project.bisected))
+    assert continued_runs < result.runs
+
+
+def test_bisect_with_a_run_of_the_night_and_another_range_keeps_the_runs_of_its_commits(project):
+    project.play(0)
+    (first,) = project.play(12, 4, time="20m")
+    run = project.report.results.records[0].run
+    result = project.bisect_by_hand(project.commits[2], project.commits[14], Path(run, "scenario.json"))
+    assert (result.suspects[0].commit, len(result.commits)) == (project.commits[6], 12)
+    assert next(each for each in result.commits if each.commit == first.bad).failures == first.commits[-1].failures
+
+
+@pytest.mark.parametrize("change", [{"signature": "stale-read"}, {"version": 1}, {"state": OLDER}])
+def test_bisect_continues_no_bisection_of_another_failure_nor_one_without_evidence(project, change):
+    project.play(0)
+    (first,) = project.play(12, 4, time="9m")
+    write_bisections(project.report.folder, [replace(first, **change)])
+    result = project.bisect_by_hand(first.good, first.bad, project.report.folder / first.scenario)
+    assert result.runs == len(project.bisected)
+
+
+STALE, REFUSAL = "stale-read/deposed-leader", "stale-refusal"
+
+
+def list_shared(bisections):
+    return {each.signature: each.shared_with for each in bisections}
+
+
+def test_failures_of_one_run_and_one_cause_share_a_bisection_that_ends_when_they_are_gone(project):
+    project.signature = STALE
+    project.play(0)
+    first, second = project.play(12, [[STALE, REFUSAL], *[[STALE]] * 5], time="9m")
+    assert list_shared([first, second]) == {STALE: "", REFUSAL: STALE}
+    assert (first.is_open, second.is_open, second.runs) == (True, False, 0)
+    assert "shares the bisection of that failure" in (project.report.folder / "summary.md").read_text()
+    assert (project.play(13, matrix=Matrix(seeds="1..10")), project.bisected) == ([], [])
+
+
+def test_shared_bisection_lasts_until_the_failure_comes_alone(project):
+    project.signature = STALE
+    project.play(0)
+    project.play(12, [[STALE, REFUSAL], [STALE]])
+    assert list_shared(project.play(12, [[STALE, REFUSAL], [STALE]]))[REFUSAL] == STALE
+    assert not project.bisected
+    project.signature, project.first_bad = REFUSAL, 9
+    assert project.find_culprit(project.play(13, [[REFUSAL]] * 3)) == 9
+
+
+@pytest.mark.parametrize(
+    "earlier, failures",
+    [([], [[STALE], [REFUSAL]]), ([], [[STALE, "invented-value"]]), ([[STALE]], [[STALE, REFUSAL]])],
+    ids=["other runs", "unrelated anomalies", "another beginning"],
+)
+def test_failures_that_may_have_two_causes_have_their_own_bisections(project, earlier, failures):
+    project.play(0)
+    project.play(7, earlier, time="8m")
+    assert list(list_shared(project.play(12, failures, time="8m")).values()) == ["", ""]
+
+
+def test_unfinished_bisection_of_release_1_4_goes_on_with_its_runs(project):
+    project.play(0)
+    project.play(12, 4, time="9m")
+    shutil.copy(Path(__file__).with_name("bisections-1.4.0.json"), project.report.folder / "bisections.json")
+    (old,) = read_bisections(project.report.folder)
+    assert (old.state, old.search.confirmation.commit) == (UNFINISHED, project.commits[6])
+    by_hand = project.bisect_by_hand(old.good, old.bad, project.report.folder / old.scenario)
+    assert (by_hand.suspects[0].commit, by_hand.runs) == (project.commits[6], old.runs + len(project.bisected))
+    bisections = project.play(13, matrix=Matrix(seeds="1..2"))
+    assert (project.find_culprit(bisections), bisections[0].runs) == (6, old.runs + len(project.bisected))
+    assert len(project.bisected) < bisections[0].answer.confirmation.parent_runs
 
 
 def test_killed_night_has_saved_the_runs_of_its_bisection(project, monkeypatch):
