@@ -58,7 +58,7 @@ def trace_to(report, signature, commit, state=BisectionState.FOUND):
         suspects=suspects,
         command="go on",
         version=BISECTION_VERSION,
-        commits=(CommitEvidence(COMMIT_A, ""), CommitEvidence(commit, SUBJECT, failures=3)),
+        commits=(CommitEvidence(COMMIT_A, "", passes=10), CommitEvidence(commit, SUBJECT, failures=3)),
     )
 
 

@@ -236,10 +236,13 @@ def test_sigterm_during_a_bisection_ends_a_real_night(splitbrain, tmp_path, stor
 
 @pytest.mark.thorough
 @pytest.mark.slow
-def test_real_night_is_continued_by_hand_and_blames_no_commit_with_the_same_program(splitbrain, tmp_path, store):
+def test_shared_bisection_of_a_real_night_is_continued_by_hand_and_joins_twins(splitbrain, tmp_path, store):
     outputs = '    build_outputs = ["built.py"]\n    make = '
     (tmp_path / "adapter.py").write_text(STICKY_ADAPTER.replace("    make = ", outputs))
-    bad = FILE_SERVER.replace("assert True", "assert False")
+    start = "threading.Thread(target=check_size).start()"
+    bad = FILE_SERVER.replace(start, f"{start}; {start.replace('check_size', 'check_size, args=[False]')}")
+    bad = bad.replace("check_size():", 'check_size(has_rows=True):\n    assert has_rows, "a row is missing"')
+    bad = bad.replace("assert True", "assert False")
     commits = create_repository(tmp_path / "store", [FILE_SERVER, FILE_SERVER, bad, bad, bad])
     (tmp_path / "nightly.toml").write_text(NIGHT)
     command = ("campaign", str(tmp_path / "nightly.toml"), "--skip-experiments", *store[-2:])
@@ -251,7 +254,9 @@ def test_real_night_is_continued_by_hand_and_blames_no_commit_with_the_same_prog
         assert any(": fails in " in line for line in night.stderr)
         night.terminate()
         night.stderr.read()
-    (stored,) = json.loads((tmp_path / "results/nightly/bisections.json").read_text())
+    bisections = json.loads((tmp_path / "results/nightly/bisections.json").read_text())
+    stored, shared = sorted(bisections, key=lambda each: each["shared_with"])
+    assert (shared["shared_with"], shared["runs"]) == (stored["signature"], 0)
     result = splitbrain(*shlex.split(stored["command"])[1:], "--error", "0.2", "--jobs", "3", *store[-2:], "--json")
     assert result.returncode == 0, result.stderr
     assert f"which has had {format_count(stored['runs'], 'run')}" in result.stderr
