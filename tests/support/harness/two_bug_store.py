@@ -105,7 +105,7 @@ def main(host, port, folder, compaction):
 if __name__ == "__main__":
     main(*sys.argv[1:])
 else:
-    from splitbrain.systems import System, ask
+    from splitbrain.systems import System, http_request
 
     class TwoBugs(System):
         port = 8000
@@ -116,7 +116,7 @@ else:
             return [sys.executable, "-S", __file__, node.host, node.port, node.data, self.settings["compaction"]]
 
         def append(self, node, key, element):
-            ask(node, "POST", "/", [key, element])
+            http_request(node, "POST", "/", [key, element])
 
         def elements(self, node, key):
-            return ask(node, "POST", "/", [key, None]).json
+            return http_request(node, "POST", "/", [key, None]).json
