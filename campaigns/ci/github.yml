@@ -37,7 +37,7 @@ jobs:
       # EDIT: build or install your store here. Git must ignore what this writes.
 
       # With the findings of earlier nights, the summary shows since when a failure exists, and which were not seen.
-      # With the bisections and the search history, both continue where they stopped.
+      # The bisections, the rechecks and the search continue where they stopped.
       - uses: actions/cache/restore@v5
         id: history
         with:
@@ -45,6 +45,7 @@ jobs:
             results/*-20*Z*/findings.json
             results/*-20*Z*/bisections.json
             results/*-20*Z*/bisected/*.json
+            results/*+failures/*.json
             results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: splitbrain-
@@ -58,7 +59,7 @@ jobs:
           for night in $(gh run list --workflow "$GITHUB_WORKFLOW" --event schedule --json databaseId --jq '.[].databaseId'); do
             gh run download "$night" --name splitbrain --dir "$RUNNER_TEMP" || continue
             tar -tzf "$RUNNER_TEMP/results.tar.gz" |
-              grep -E '^results/([^/]+/(findings|bisections|bisected/[^/]+)|\.search/[^/]+)\.json$' |
+              grep -E '^results/([^/]+/(findings|bisections|bisected/[^/]+)|(\.search|[^/]+\+failures)/[^/]+)\.json$' |
               tar -xzf "$RUNNER_TEMP/results.tar.gz" --files-from -
             break
           done
@@ -74,6 +75,7 @@ jobs:
             results/*-20*Z*/findings.json
             results/*-20*Z*/bisections.json
             results/*-20*Z*/bisected/*.json
+            results/*+failures/*.json
             results/.search/*.json
           key: splitbrain-${{ github.run_id }}-${{ github.run_attempt }}
       - name: Pack the results # An artifact cannot have file names with a colon.

@@ -5,6 +5,7 @@
 - `campaign_folder.py` creates or resumes the results folder.
 - `retention.py` frees space, and `night_repair.py` mends what earlier nights have left.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
+- `rechecks.py` adds replays of the failures that are not gone yet.
 - `progress_journal.py` stores the results, and `tallies.py` counts them.
 - `auto_shrink.py`, `compare/`, `bisection/night.py` and `experiments.py` follow the last run.
 
@@ -59,6 +60,7 @@ from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_ca
 from splitbrain.harness.campaigns.night_repair import NightRepair
 from splitbrain.harness.campaigns.output.writer import withdraw_campaign_outputs, write_campaign_outputs
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, write_campaign_metadata
+from splitbrain.harness.campaigns.rechecks import RecheckPlanner
 from splitbrain.harness.campaigns.retention import delete_expired_runs, make_room, mask_unfinished_runs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.budget import read_users_budget
@@ -126,17 +128,18 @@ def run_campaign(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
             metadata = _repair_earlier_nights(campaign, folder, metadata, deletions, pool, progress)
-            bisections, commit_log = None, CommitLog(metadata.cells)
-            if campaign.bisect:
-                bisections = NightBisections(
-                    folder, metadata, commit_log, progress, max_jobs=max_jobs, has_workers=has_workers
-                )
+            open_bisections = partial(NightBisections, progress=progress, max_jobs=max_jobs, has_workers=has_workers)
+            if bisections := open_bisections(folder, metadata, CommitLog(metadata.cells)) if campaign.bisect else None:
                 bisections.print_warnings()
             locks.callback(mask_unfinished_runs, folder)
+            can_recheck = campaign.recheck and campaign.time and not has_workers  # A worker lacks the scenarios.
+            rechecks = RecheckPlanner(folder, metadata, progress) if can_recheck else None
             dispatcher = JobDispatcher(
-                campaign, folder, metadata, pool, progress, with_experiments=with_experiments, bisections=bisections
+                campaign, folder, metadata, pool, progress, bisections, rechecks, with_experiments=with_experiments
             )
             report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
+            commit_log = CommitLog(report.metadata.cells)  # The rechecks have added cells.
+            bisections = open_bisections(folder, report.metadata, commit_log) if campaign.bisect else None
             report = _follow_up_runs(report, commit_log, bisections, progress, with_experiments=with_experiments)
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:

@@ -128,7 +128,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return {
             index: count_unjudged(tally.classes)
             for index, (tally, tolerance) in pairs
-            if are_unjudged_tolerated(tally.classes, tolerance)
+            if self.results.cells[index].recheck or are_unjudged_tolerated(tally.classes, tolerance)
         }
 
     def _list_tolerances(self) -> list[Tolerance]:
@@ -160,7 +160,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     @property
     def unrun_cells(self) -> list[Cell]:
         pairs = zip(self.metadata.cells, self.results.tallies, strict=True)
-        return [cell for cell, tally in pairs if self.ended and cell.count and not tally.run_count]
+        return [cell for cell, tally in pairs if self.ended and cell.count and not (tally.run_count or cell.recheck)]
 
     @property
     def missing_repetitions(self) -> list[str]:
@@ -169,7 +169,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
             f"{cell.count - tally.run_count:,} of {cell.count:,} runs of {cell.label}"
             for index, (cell, tally) in enumerate(zip(self.metadata.cells, self.results.tallies, strict=True))
             if self.ended and cell.regression and 0 < tally.run_count < cell.count
-            if not self.results.has_new_violation(index)
+            if not (cell.recheck or self.results.has_new_violation(index))
         ]
 
     @property
@@ -221,6 +221,8 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return worst_outcome(outcomes)
 
     def decide_cell(self, cell_index: int) -> Outcome:
+        if self.results.cells[cell_index].recheck:  # Nobody has asked for its runs, so only their failures count.
+            return worst_outcome([*self.results.judge_failures(cell_index), Outcome.PASS])
         runs, tolerance = self.results.tallies[cell_index].classes, self._list_tolerances()[cell_index]
         return decide_outcome(runs, self.results.judge_failures(cell_index), tolerance)
 

@@ -103,6 +103,7 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep: Retention = Retention()
     tolerate: NonNegativeInt | str | None = None  # runs without a verdict; see `harness/runner/classification.py`
     bisect: bool = True  # whether a night looks for the commits of its failures and slowdowns
+    recheck: bool = True  # whether a night with a time budget replays the failures that are not gone yet
 
 
 def parse_duration_seconds(text: str, option: str) -> float:

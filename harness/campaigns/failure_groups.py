@@ -111,6 +111,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     is_primary: bool = True  # whether the report of `run` is about this failure
     is_unexplained: bool = False  # whether the runs that give it its status prove no violation
     combinations: list[str] = []  # in which it occurred, as the history names them
+    example_combination: str = ""  # that of `run`
     since: list[str] = []  # what the history says about its beginning, the first sighting first
     commit_range: tuple[str, str] | None = None  # a commit whose nights lacked it, and the first one that had it
 

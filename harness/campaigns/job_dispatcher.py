@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import fmean, median_low
 
@@ -22,7 +23,13 @@ from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, can_retry,
 from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
-from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, Journal, read_journal
+from splitbrain.harness.campaigns.progress_journal import (
+    CampaignMetadata,
+    Journal,
+    read_journal,
+    write_campaign_metadata,
+)
+from splitbrain.harness.campaigns.rechecks import MAX_RECHECK_SHARE, RecheckPlanner, is_recheck_settled
 from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.campaigns.scheduler import Scheduler, make_job_to_rerun_failing_seed
 from splitbrain.harness.campaigns.tallies import CampaignResults
@@ -39,6 +46,8 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
+logger = logging.getLogger("splitbrain")
+
 MIN_OUTPUT_INTERVAL_SECONDS = 60.0
 # Limits the time that a running campaign spends on updating its reports. With a factor of 20, an update that takes 5
 # seconds is followed by a pause of at least 100 seconds.
@@ -50,6 +59,7 @@ RECENT_JOBS = 5
 COMPARISON_SECONDS = 600  # twelve pairs of runs of a slow store
 MAX_FINAL_STEPS_SHARE = 1 / 3  # of the budget, for shrinking and bisections; as much again for comparisons
 MAX_URGENT_SHARE = 3 / 4  # for all of these, in a red night that is too short for an answer otherwise
+MIN_SEARCH_SHARE = 1 / 2  # Rechecks take no time from this part of the budget.
 
 
 class JobDispatcher:
@@ -62,9 +72,10 @@ class JobDispatcher:
         metadata: CampaignMetadata,
         pool: WorkerPool,
         progress: ProgressReporter,
+        bisections: NightBisections | None = None,
+        rechecks: RecheckPlanner | None = None,
         *,
         with_experiments: bool = True,
-        bisections: NightBisections | None = None,
     ) -> None:
         self.fatal_error: str | None = None
         self._campaign = campaign
@@ -74,14 +85,15 @@ class JobDispatcher:
         self._progress = progress
         self._with_experiments = with_experiments
         self._bisections = bisections
+        self._rechecks = rechecks
+        self._recheck_end_seconds = 0.0
         self._results = CampaignResults(metadata.cells, folder)
         self._scheduler = Scheduler(
             metadata.cells,
             str(folder.parent),
             folder.name,
             has_time_budget=bool(metadata.budget_seconds),
-            has_new_violation=self._results.has_new_violation,
-            is_build_broken=self._results.is_build_broken,
+            is_settled=self._is_settled,
         )
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
         # A failing seed is simulated a second time to save its logs and history. Once per kind of failure is enough, so
@@ -106,6 +118,8 @@ class JobDispatcher:
             self._next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
             while self._poll_and_handle_errors():
                 pass
+            if self._rechecks and not (self._is_stopping or self._has_enough_violations()):
+                self._run_rechecks(self._rechecks)
         return self._build_campaign_report(ended=not self._is_stopping)
 
     def read_finished_jobs(self) -> CampaignReport:
@@ -113,6 +127,39 @@ class JobDispatcher:
         with contextlib.closing(Journal(self._folder)) as self._journal:
             self._restore_finished_jobs()
         return replace(self._build_campaign_report(ended=True), started_at=None, missing_clusters=())
+
+    def _run_rechecks(self, planner: RecheckPlanner) -> None:
+        """If time is short, they leave half of it to the steps that follow."""
+        budget_seconds = self._metadata.budget_seconds
+        seconds_left = budget_seconds - self._elapsed_seconds
+        seconds = max(seconds_left - self._estimate_final_seconds(), seconds_left / 2)
+        self._recheck_end_seconds = self._elapsed_seconds + min(seconds, MAX_RECHECK_SHARE * budget_seconds)
+        if not any(cell.recheck for cell in self._metadata.cells):  # A resumed night may have them.
+            try:
+                with defer_interrupts():
+                    self._add_cells(planner.make_cells(self._results, self._marks))
+            except KeyboardInterrupt:
+                self._is_stopping = True
+            except Exception:  # Nothing may keep the campaign from reporting its failures.
+                logger.exception("the rechecks of %s cannot be planned", self._folder)
+        self._scheduler.is_rechecking = True
+        while self._poll_and_handle_errors():
+            pass
+        self._scheduler.is_rechecking = False
+
+    def _add_cells(self, cells: Sequence[Cell]) -> None:
+        metadata = replace(self._metadata, cells=(*self._metadata.cells, *cells))
+        write_campaign_metadata(self._folder, metadata)
+        self._metadata = metadata
+        self._results.add_cells(cells)
+        self._scheduler.add_cells(cells)
+
+    def _is_settled(self, cell_index: int) -> bool:
+        cell, results = self._metadata.cells[cell_index], self._results
+        if cell.recheck:
+            return is_recheck_settled(results, cell_index)
+        # A known or unexplained failure may be unrelated to the regression's own bug, which a later run could show.
+        return (cell.regression and results.has_new_violation(cell_index)) or results.is_build_broken(cell_index)
 
     def _poll_and_handle_errors(self) -> bool:
         """Runs one iteration of the main loop. Returns False once no job is running and none can be started."""
@@ -166,8 +213,21 @@ class JobDispatcher:
         return self._has_spent_budget() or self._has_enough_violations()
 
     def _has_spent_budget(self) -> bool:
-        campaign, budget_seconds, results = self._campaign, self._metadata.budget_seconds, self._results
-        reserved = self._estimate_next_run_seconds()
+        budget_seconds = self._metadata.budget_seconds
+        if 0 < self._campaign.runs <= self._started_seed_count:
+            return True
+        if self._scheduler.is_rechecking:
+            return self._elapsed_seconds + self._estimate_next_run_seconds() >= self._recheck_end_seconds
+        reserved = self._estimate_final_seconds(self._estimate_next_run_seconds())
+        if self._rechecks and not self._lacks_least_runs():
+            wanted_seconds = reserved + self._rechecks.estimate_seconds(self._results, self._marks)
+            reserved = max(reserved, min(wanted_seconds, (1 - MIN_SEARCH_SHARE) * budget_seconds))
+        return bool(budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
+
+    def _estimate_final_seconds(self, last_run_seconds: float = 0.0) -> float:
+        """Returns the time to reserve for experiments, shrinking, bisections and comparisons."""
+        budget_seconds, results = self._metadata.budget_seconds, self._results
+        reserved = last_run_seconds
         if self._with_experiments:
             reserved = max(reserved, compute_reserved_seconds(results, self._marks, budget_seconds))
         shrink_seconds = estimate_shrink_seconds(results, self._marks, results.run_count)
@@ -180,23 +240,19 @@ class JobDispatcher:
         comparison_count = sum(bool(cell.against) for cell in self._metadata.cells)
         comparison_seconds = min(COMPARISON_SECONDS * comparison_count, MAX_FINAL_STEPS_SHARE * budget_seconds)
         urgent_seconds = min(urgent_seconds + comparison_seconds, MAX_URGENT_SHARE * budget_seconds)
-        reserved = max(reserved + comparison_seconds, urgent_seconds)
-        return bool(
-            (budget_seconds and self._started_seed_count and self._elapsed_seconds + reserved >= budget_seconds)
-            or (campaign.runs and self._started_seed_count >= campaign.runs)
-        )
+        return max(reserved + comparison_seconds, urgent_seconds)
 
     def _has_enough_violations(self) -> bool:
         """A regression counts once, or its repetitions of a known failure would end the night."""
         counts = (tally.outcomes[Outcome.VIOLATION] for tally in self._results.tallies)
         pairs = zip(self._metadata.cells, counts, strict=True)
-        violations = sum(min(count, 1) if cell.regression else count for cell, count in pairs)
+        violations = sum(min(count, 1) if cell.regression else count for cell, count in pairs if not cell.recheck)
         return 0 < self._campaign.stop_after <= violations
 
     def _note_early_stops(self) -> None:
         stops = tuple(self._describe_early_stops())
         # A limit that is reached after the budget is spent cuts nothing off.
-        if stops != self._early_stops and not self._has_spent_budget():
+        if stops != self._early_stops and not (self._scheduler.is_rechecking or self._has_spent_budget()):
             self._early_stops = stops
 
     def _describe_early_stops(self) -> Iterator[str]:
@@ -284,9 +340,7 @@ class JobDispatcher:
         if job.keeps_folder:
             number = self._restored_job_count + len(self._submitted_jobs)
             prefix = "again, for its report" if job.is_rerun else f"run {number}"
-            self._progress.print_message(
-                f"{prefix}: {format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
-            )
+            self._progress.print_message(f"{prefix}: {self._describe_job(job)}")
         targets = self._results.targets
         known = targets[job.cell].list_known_failures(self._marks)
         observations = [
@@ -344,8 +398,13 @@ class JobDispatcher:
             self._note_early_stops()
         self._journal.append_result(replace(result, early_stops=self._early_stops))
         if job.keeps_folder:
-            run = f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
+            run = self._describe_job(job)
             self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.headline}")
+
+    def _describe_job(self, job: Job) -> str:
+        if recheck := self._metadata.cells[job.cell].recheck:
+            return f"recheck of {recheck.signatures[0]}"
+        return f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
 
     def _count_job_result(self, result: JobResult) -> None:
         self._scheduler.record_job_result(result)

@@ -53,6 +53,16 @@ SETTINGS_SEPARATOR = re.compile(r",\s*(?=[^,=]+=)")
 FRESH_SEEDS_PER_SIMULATED_JOB = 50
 
 
+class Recheck(msgspec.Struct, frozen=True):
+    """What a cell of `rechecks.py` looks for. It ends after either number of runs."""
+
+    run: str  # that it replays, relative to the results
+    combination: str  # of that run
+    signatures: tuple[str, ...]
+    failures: int = 1
+    clean_runs: int = 1
+
+
 class Cell(msgspec.Struct, frozen=True):
     """One configuration in a campaign's test matrix, with the seeds to run.
 
@@ -72,9 +82,12 @@ class Cell(msgspec.Struct, frozen=True):
     scenario: str = ""  # The path of a scenario file that every job runs, or "" to generate scenarios from the seeds.
     against: str = ""  # A baseline build with which the tested build is compared at the end of the campaign.
     limit: str = ""  # How much worse than the baseline the tested build's metrics may be, such as "p99=20%".
+    recheck: Recheck | None = None  # Set for a regression that the night has added by itself, after its other runs.
 
     @property
     def label(self) -> str:
+        if self.recheck:
+            return f"the rechecks of {Path(self.recheck.run).name}"
         settings = format_campaign_configuration_label(self.plan)
         if not self.regression:
             return settings

@@ -43,6 +43,8 @@ class _StoredObservations(msgspec.Struct):
 def collect_observations(results: CampaignResults) -> list[TargetObservations]:
     runs_by_target: dict[Target, dict[str, Observation]] = {}
     for cell_index, target in enumerate(results.targets):
+        if results.cells[cell_index].recheck:  # Its runs would repeat the conditions of one run, as if by chance.
+            continue
         for observation in _list_observations_of_cell(results, cell_index):
             runs_by_target.setdefault(target, {})[observation.run] = observation
     return [TargetObservations(target, list(runs.values())) for target, runs in runs_by_target.items()]

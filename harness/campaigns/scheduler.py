@@ -4,7 +4,8 @@ First the configurations take turns until each has its minimum number of runs, s
 still tried each of them. Regressions begin each turn, and all their runs are their minimum.
 
 A time budget is then divided according to the weights; without one, the turns go on. A configuration also stops if it
-has used up a time limit of its own, or if its build does not start.
+has used up a time limit of its own, or if its build does not start. Rechecks share a time of their own, after all
+other runs.
 """
 
 from __future__ import annotations
@@ -26,21 +27,30 @@ class Scheduler:
         folder_name: str,
         *,
         has_time_budget: bool,
-        has_new_violation: Callable[[int], bool],
-        is_build_broken: Callable[[int], bool] = lambda _index: False,
+        is_settled: Callable[[int], bool],
     ) -> None:
-        self._cells = cells
+        """`is_settled` says whether the results of a configuration make its further runs needless."""
+        self.is_rechecking = False
+        self._cells: list[Cell] = []
         self._out = out
         self._folder_name = folder_name
         self._has_time_budget = has_time_budget
-        self._has_new_violation = has_new_violation
-        self._is_build_broken = is_build_broken
+        self._is_settled = is_settled
         # Each of these lists has one element per campaign configuration.
-        self._assigned_job_numbers: list[set[int]] = [set() for _ in cells]
-        self._next_job_number = [0] * len(cells)
-        self._spent_seconds = [0.0] * len(cells)
-        self._finished_job_count = [0] * len(cells)
-        self._violation_count = [0] * len(cells)
+        self._assigned_job_numbers: list[set[int]] = []
+        self._next_job_number: list[int] = []
+        self._spent_seconds: list[float] = []
+        self._finished_job_count: list[int] = []
+        self._violation_count: list[int] = []
+        self.add_cells(cells)
+
+    def add_cells(self, cells: Sequence[Cell]) -> None:
+        self._cells += cells
+        self._assigned_job_numbers += [set() for _ in cells]
+        self._next_job_number += [0] * len(cells)
+        self._spent_seconds += [0.0] * len(cells)
+        self._finished_job_count += [0] * len(cells)
+        self._violation_count += [0] * len(cells)
 
     def record_job_result(self, result: JobResult) -> None:
         """Records that a job has finished, either just now or before the campaign was interrupted and resumed."""
@@ -99,8 +109,7 @@ class Scheduler:
         cell = self._cells[index]
         while self._next_job_number[index] in self._assigned_job_numbers[index]:
             self._next_job_number[index] += 1
-        # A known or unexplained failure may be unrelated to the regression's own bug, which a later run could show.
-        if (cell.regression and self._has_new_violation(index)) or self._is_build_broken(index):
+        if bool(cell.recheck) != self.is_rechecking or self._is_settled(index):
             return False
         has_min_runs = len(self._assigned_job_numbers[index]) * cell.seeds_per_job >= cell.min_runs
         if cell.budget_seconds and has_min_runs and self._estimate_spent_seconds(index) >= cell.budget_seconds:

@@ -75,11 +75,13 @@ class FailureExample(msgspec.Struct, frozen=True):
     is_unexplained: bool = False
     is_replay: bool = False  # whether `command` replays the run, instead of running its seed
     first_start_crash: str = ""  # see `Finding`
+    is_recheck: bool = False
 
     @property
-    def rank(self) -> tuple[bool, bool, bool, bool, int]:
+    def rank(self) -> tuple[int, ...]:
         """The example with the lowest rank is the best one."""
-        return self.is_unexplained, not self.run, self.is_from_experiment, not self.is_primary, self.operation_count
+        origin = self.is_from_experiment, self.is_recheck
+        return self.is_unexplained, not self.run, *origin, not self.is_primary, self.operation_count
 
 
 class FailureBucket(msgspec.Struct):
@@ -97,8 +99,6 @@ class FailureBucket(msgspec.Struct):
     examples: dict[TargetSighting, FailureExample] = {}
     status: GroupStatus = GroupStatus.NEW
     is_unexplained: bool = False
-    is_replay: bool = False  # whether `command` replays the run, instead of running its seed
-    first_start_crash: str = ""  # see `Finding`
 
     @property
     def runs(self) -> int:
@@ -230,11 +230,10 @@ class CampaignResults:
     """Accumulates the results of a campaign's finished jobs."""
 
     def __init__(self, cells: Sequence[Cell], folder: Path) -> None:
-        self.cells = cells
-        # Shrinking may have taken nodes from a scenario.
-        self.targets = [replace(Target.of(c.plan), nodes=0) if c.scenario else Target.of(c.plan) for c in cells]
+        self.cells: list[Cell] = []
+        self.targets: list[Target] = []
         self.folder = folder
-        self.tallies = [CellTally() for _ in cells]
+        self.tallies: list[CellTally] = []
         # The failures, by the index of their campaign configuration and by their failure signature.
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
         # Symptoms wait here, unless a fixed entry makes failures of them.
@@ -244,11 +243,19 @@ class CampaignResults:
         self.verdicts: dict[tuple[int, BuildIdentity], Counter[RunVerdict]] = {}
         self.rerun_folders: dict[tuple[int, int], str] = {}  # their names, by cell and seed
         self.records: list[RunResult] = []
-        self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
+        self.records_by_cell: list[list[RunResult]] = []
         # The simulator measures coverage with named probes, each of which detects a rare event in Raft. This counter
         # says in how many runs each probe fired.
         self.probe_counts: Counter[str] = Counter()
         self.elapsed_seconds = 0.0
+        self.add_cells(cells)
+
+    def add_cells(self, cells: Sequence[Cell]) -> None:
+        self.cells += cells
+        # Shrinking may have taken nodes from a scenario.
+        self.targets += [replace(Target.of(c.plan), nodes=0) if c.scenario else Target.of(c.plan) for c in cells]
+        self.tallies += [CellTally() for _ in cells]
+        self.records_by_cell += [[] for _ in cells]
 
     @property
     def run_count(self) -> int:
@@ -263,10 +270,16 @@ class CampaignResults:
     @property
     def progress_text(self) -> str:
         """Returns a text such as "3 of 20 runs", or "3 runs" if the total is unknown."""
-        planned_runs = sum(cell.count for cell in self.cells)
-        if not planned_runs or any(cell.unlimited for cell in self.cells):
-            return format_count(self.run_count, "run")
-        return f"{self.run_count:,} of {format_count(planned_runs, 'run')}"
+        cells, rechecks = [cell for cell in self.cells if not cell.recheck], self.recheck_count
+        planned_runs, run_count = sum(cell.count for cell in cells), self.run_count - rechecks
+        text = f"{run_count:,} of {format_count(planned_runs, 'run')}"
+        if not planned_runs or any(cell.unlimited for cell in cells):
+            text = format_count(run_count, "run")
+        return f"{text} and {format_count(rechecks, 'recheck')}" if rechecks else text
+
+    @property
+    def recheck_count(self) -> int:
+        return sum(tally.run_count for cell, tally in zip(self.cells, self.tallies, strict=True) if cell.recheck)
 
     def add_job_result(self, result: JobResult) -> None:
         self.elapsed_seconds = max(self.elapsed_seconds, result.elapsed_seconds)
@@ -320,8 +333,9 @@ class CampaignResults:
                 tally.start_error, tally.start_blame = record.reasons[0], blame or tally.start_blame
 
     def is_build_broken(self, cell_index: int) -> bool:
+        """A recheck may replay a run whose very failure is that the nodes do not start."""
         tally = self.tallies[cell_index]
-        return not tally.has_started and tally.failed_starts >= MAX_FAILED_STARTS
+        return not (tally.has_started or self.cells[cell_index].recheck) and tally.failed_starts >= MAX_FAILED_STARTS
 
     def _make_judged_run(self, result: JobResult, row: SeedResult) -> JudgedRun:
         sightings = tuple(self._find_sighting(result, row, signature) for signature in row.signatures)
@@ -409,6 +423,7 @@ class CampaignResults:
             is_unexplained=plain_signature in row.unexplained,
             is_replay=bool(row.run) and (bool(cell.scenario) or should_track_faults_across_runs(cell.plan)),
             first_start_crash=finding.first_start_crash if finding else "",
+            is_recheck=bool(cell.recheck),
         )
 
     def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
@@ -493,10 +508,12 @@ class CampaignResults:
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
         """Estimates the fraction of runs that show the failures in `group`.
 
-        Only the judged runs of the configurations in which those failures occurred are counted.
+        Only the judged runs of the configurations in which those failures occurred are counted, and rechecks only if
+        there are no others.
         """
-        total_runs = sum(self.tallies[index].judged_runs.total() for index in group.cell_indexes)
-        failed_runs = _count_runs(bucket for bucket in group.buckets if not bucket.is_from_experiment)
+        buckets = [bucket for bucket in group.buckets if not self.cells[bucket.cell].recheck] or group.buckets
+        total_runs = sum(self.tallies[index].judged_runs.total() for index in {bucket.cell for bucket in buckets})
+        failed_runs = _count_runs(bucket for bucket in buckets if not bucket.is_from_experiment)
         # A symptom that is back also counts in the runs of experiments, which the total lacks.
         return wilson_interval(min(failed_runs, total_runs), total_runs)
 

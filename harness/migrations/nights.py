@@ -86,6 +86,8 @@ def _upgrade_group(stored: dict[str, Any]) -> dict[str, Any]:
     shown = [(build, migrate_legacy_failure_signature(name)) for build, name in stored.get("shown", ())]
     pairs = shown or list(itertools.product(stored["builds"], [signature, *others]))
     sightings = map(_upgrade_sighting, stored.get("sightings") or _infer_sightings(pairs))
+    if len(combinations := stored.get("combinations", ())) == 1:
+        stored = stored | {"example_combination": combinations[0]}
     return stored | {"signature": signature, "also": others, "shown": shown, "sightings": list(sightings)}
 
 

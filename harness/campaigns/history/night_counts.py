@@ -76,6 +76,8 @@ def _count_verdicts(
             )
     judged = sum(count for verdict, count in verdicts.items() if verdict.is_judged)
     runs = CombinationRuns(combination, build, identity, verdicts.total(), judged, failures.most_common(), hampered)
+    if scenario_cell and scenario_cell.recheck:
+        return replace(runs, recheck=scenario_cell.recheck)
     if scenario_cell and (kept := _read_kept_failure(scenario_cell.scenario)).signature:
         return replace(runs, reproduces=Target.of(scenario_cell.plan).prefix + kept.signature, recurrence=kept.recurs)
     return runs

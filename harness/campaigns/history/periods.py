@@ -62,6 +62,11 @@ class NightRuns(NamedTuple):
         return self.runs.combination
 
     @property
+    def origin(self) -> str:
+        """A recheck shows the very bug that its run had, so the two are never told apart."""
+        return self.runs.recheck.combination if self.runs.recheck else self.combination
+
+    @property
     def build(self) -> BuildIdentity:
         return self.runs.identity
 
@@ -118,6 +123,10 @@ class Period:
     @property
     def combinations(self) -> list[str]:
         return list(dict.fromkeys(each.combination for each in self.sightings))
+
+    @property
+    def origins(self) -> list[str]:
+        return list(dict.fromkeys(each.origin for each in self.sightings))
 
     @property
     def night_count(self) -> int:
@@ -188,6 +197,14 @@ class Period:
     @cached_property
     def _rates(self) -> dict[str, Rate]:
         return self.count_by_combination()
+
+    def count_runs_until_gone(self, combination: str, limit: int) -> int:
+        """Returns how many further clean runs of one combination would end it, or else the limit."""
+        counts, rates = _count_clean(self.clean_after), self.count_since_first()
+        for runs in range(limit):
+            if _compute_chance_of_counts(counts + Counter({combination: runs}), rates) < self.max_chance_of_end:
+                return runs
+        return limit
 
     def find_origin(self) -> StoredBisection | None:
         return next((each for each in reversed(self.bisections) if each.bisection.status != GroupStatus.RISEN), None)
@@ -271,12 +288,12 @@ def split_into_periods(
             if each.end_before == math.inf and sighting.number not in older and _has_ended(each, sighting)
         ]
         going_on = [each for each in periods if each.end_before == math.inf and each not in ended]
-        period = next((each for each in reversed(going_on) if sighting.combination in each.combinations), None)
-        is_back = any(sighting.combination in each.combinations for each in ended)
+        period = next((each for each in reversed(going_on) if sighting.origin in each.origins), None)
+        is_back = any(sighting.origin in each.origins for each in ended)
         if period is None and going_on and not is_back:
             period = going_on[-1] if sighting.number in older or not _has_spared(going_on[-1], sighting) else None
         for each in ended:
-            if period is None or sighting.combination in each.combinations:
+            if period is None or sighting.origin in each.origins:
                 each.end_before = sighting.number
         if period is None:
             start_after = max((each.last.number for each in periods if each not in going_on), default=-1)
@@ -294,15 +311,15 @@ def _split_off_cleared(periods: Sequence[Period], timeline: Sequence[NightRuns],
     """
     parts, combination = [], timeline[0].combination
     for period in periods:
-        last = next((each for each in reversed(period.sightings) if each.combination == combination), None)
+        last = next((each for each in reversed(period.sightings) if each.origin == combination), None)
         end = min(period.last.number + 1, before)
         if last is None or last.number + 1 >= end:
             continue
-        own = [each for each in period.sightings if each.combination == combination]
+        own = [each for each in period.sightings if each.origin == combination]
         part = Period(period.mark, timeline, own)
         clean = part.list_clean(last.number, end, [combination])
         if _compute_chance(clean, part.count_since_first()) < min(MAX_CHANCE_OF_GAP, part.max_chance_of_end):
-            period.sightings = [each for each in period.sightings if each.combination != combination]
+            period.sightings = [each for each in period.sightings if each.origin != combination]
             parts.append(replace(period, sightings=own, bisections=[]))
     return parts
 
@@ -346,9 +363,17 @@ def _is_convincing(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> boo
 
 
 def _compute_chance(clean: Iterable[NightRuns], rates: Mapping[str, Rate]) -> float:
-    clean_counts: Counter[str] = Counter()
+    return _compute_chance_of_counts(_count_clean(clean), rates)
+
+
+def _count_clean(clean: Iterable[NightRuns]) -> Counter[str]:
+    counts: Counter[str] = Counter()
     for each in clean:
-        clean_counts[each.combination] += each.able
+        counts[each.combination] += each.able
+    return counts
+
+
+def _compute_chance_of_counts(clean_counts: Counter[str], rates: Mapping[str, Rate]) -> float:
     # The chance that no failure is among the clean runs. It is 1 if there are none of either.
     counts = [(failed, runs, clean_counts[name]) for name, (failed, runs) in rates.items()]
     counts = [(failed, runs, spared) for failed, runs, spared in counts if failed and spared]

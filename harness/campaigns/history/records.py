@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.history.commits import CommitRange
-from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.campaigns.matrix import Cell, Recheck, format_campaign_configuration_label
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
@@ -54,6 +54,7 @@ class CombinationRuns(msgspec.Struct, frozen=True, dict=True):
     hampered: list[HamperedRuns] = []
     reproduces: str = ""  # the signature that its scenario was kept for
     recurrence: tuple[int, int] = (0, 0)  # how often that scenario had failed by then, and how often it had run
+    recheck: Recheck | None = None
 
     @property
     def failed(self) -> int:

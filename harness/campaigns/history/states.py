@@ -166,8 +166,8 @@ class FailureState(NamedTuple):
     def count_tonight(self) -> str:
         """Returns a text such as "8 of 8 runs (partition)", with what tells these runs from the night's others."""
         tonight = self.tonight
-        own = {each.combination for each in tonight}
-        others = {each.combination for each in self.life.nights[-1].combinations} - own
+        own = {each.combination for each in tonight if not each.runs.recheck}
+        others = {each.combination for each in self.life.nights[-1].combinations if not each.recheck} - own
         if not own or not others:
             return count_failed(tonight)
         if len(own) == 1:
@@ -231,7 +231,7 @@ class FailureState(NamedTuple):
                 parts.append("other runs still have a failure that looks the same")
             if period.last.build and period.last.build == convincing[0].build:
                 parts.append("the build has the same name as before")
-            if unrun := [name for name in period.combinations if all(each.combination != name for each in clean)]:
+            if unrun := [name for name in period.origins if all(each.origin != name for each in clean)]:
                 parts.append(f"not tested since: {join_with_and(unrun)}")
             return "; ".join(parts)
         if clean:
@@ -292,8 +292,18 @@ def list_events(life: Life) -> Iterator[str]:
 
 
 def count_failed(runs: Sequence[NightRuns]) -> str:
-    """Returns a text such as "8 of 10 runs". As everywhere, only the runs with a verdict count."""
-    return f"{sum(each.failed for each in runs):,} of {format_count(sum(each.runs.judged for each in runs), 'run')}"
+    """Returns a text such as "1 of 30 runs and 5 of 9 rechecks". As everywhere, only the runs with a verdict count."""
+    return " and ".join(
+        f"{sum(each.failed for each in own):,} of {format_count(sum(each.runs.judged for each in own), noun)}"
+        for noun, own in _split_off_rechecks(runs).items()
+    )
+
+
+def _split_off_rechecks(runs: Iterable[NightRuns]) -> dict[str, list[NightRuns]]:
+    by_noun: dict[str, list[NightRuns]] = {}
+    for each in sorted(runs, key=lambda each: bool(each.runs.recheck)):
+        by_noun.setdefault("recheck" if each.runs.recheck else "run", []).append(each)
+    return by_noun or {"run": []}
 
 
 def has_result(bisection: Bisection | None) -> bool:
@@ -301,7 +311,8 @@ def has_result(bisection: Bisection | None) -> bool:
 
 
 def _count_able(runs: Iterable[NightRuns]) -> str:
-    return format_count(sum(each.able for each in runs), "run")
+    parts = _split_off_rechecks(runs).items()
+    return " and ".join(format_count(sum(each.able for each in own), noun) for noun, own in parts)
 
 
 def _is_commit(build: BuildIdentity) -> bool:

@@ -55,7 +55,7 @@ def _sketch_group(results: CampaignResults, group: FailureGroup) -> GroupSummary
     example, names = group.best_bucket.example, name_combinations(results.cells)
     signature, *other_signatures = group.signatures
     counts = _count_sightings(results, group, names)
-    scenarios = (results.cells[bucket.cell].scenario for bucket in group.buckets)
+    scenarios = (cell.scenario for bucket in group.buckets if not (cell := results.cells[bucket.cell]).recheck)
     return GroupSummary(
         id=group.id,
         signature=signature,
@@ -79,6 +79,7 @@ def _sketch_group(results: CampaignResults, group: FailureGroup) -> GroupSummary
         story=example.story,
         is_primary=example.is_primary,
         combinations=list(dict.fromkeys(names[index] for index in group.cell_indexes)),
+        example_combination=names[example.cell],
         renamed_signatures=sorted(pair for pair in results.renamed_signatures if pair[1] in group.signatures),
     )
 

@@ -25,9 +25,14 @@ class Reproducer(NamedTuple):
     story: tuple[str, ...] = ()
 
 
+def name_failures_folder(campaign: str) -> str:
+    """No campaign has a `+` in its name."""
+    return f"{campaign}+failures"
+
+
 def name_failure_page(campaign: str, failure_id: str) -> str:
-    """Returns its path in the results folder. No campaign has a `+` in its name."""
-    return f"{campaign}+failures/{failure_id}.html"
+    """Returns its path in the results folder."""
+    return f"{name_failures_folder(campaign)}/{failure_id}.html"
 
 
 def write_failure_pages(results: Path, campaign: str, lives: Iterable[Life], *, only_news: bool = True) -> None:

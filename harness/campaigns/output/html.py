@@ -77,7 +77,8 @@ def _choose_trend(night: NightOverview, nights: Sequence[CampaignSummary]) -> Tr
     """Beside a headline about one failure, the counts of all failures would seem to contradict it."""
     if night.lead.failure:
         return next(iter(trace_life(night.lead.failure.life)), None)
-    largest = max(nights[0].combinations, key=lambda runs: runs.judged, default=None)
+    own = (runs for runs in nights[0].combinations if not runs.recheck)
+    largest = max(own, key=lambda runs: runs.judged, default=None)
     trend = largest and trace_failure_rate(largest.combination, nights)
     return trend if trend and len(trend.bars) > 1 else None
 

@@ -72,7 +72,7 @@ def _number_equal_names(suite: ET.Element) -> None:
 
 def _generate_test_cases(report: CampaignReport) -> Iterator[ET.Element]:
     for cell_index, cell in enumerate(report.metadata.cells):
-        if not (cell.in_memory or cell.fresh):
+        if not (cell.in_memory or cell.fresh or cell.recheck):
             yield from _generate_test_case_per_run(report, cell_index)
         elif report.results.tallies[cell_index].run_count:
             yield _make_test_case_for_whole_cell(report, cell_index)
@@ -159,7 +159,8 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
         if bucket.cell == cell_index and bucket.example.command:
             lines.append(f"again: {bucket.example.command}")
     seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
-    case = _make_test_case(report, cell, seeds, tally.wall_seconds)
+    variant = f"rechecks of {cell.recheck.signatures[0]}" if cell.recheck else seeds
+    case = _make_test_case(report, cell, variant, tally.wall_seconds)
     _add_outcome_element(case, outcome, lines, is_known=is_known)
     return case
 
@@ -181,7 +182,7 @@ def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: f
     if _has_fixed_workloads(cell):
         name = f"{'+'.join(plan.workloads)} {name}"
     name += format_non_default_settings_as_suffix(plan)
-    if cell.regression:
+    if cell.regression and not cell.recheck:
         name += " regression"
     classname = f"{report.metadata.campaign}.{plan.cluster}.{plan.target_name}"
     return ET.Element(

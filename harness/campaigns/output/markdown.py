@@ -168,7 +168,7 @@ def format_configuration_table_rows(report: CampaignReport) -> Iterator[tuple[st
         plan = cell.plan
         cluster = plan.cluster + format_non_default_settings_as_suffix(plan)
         if cell.regression:
-            cluster += ", regression"
+            cluster += ", recheck" if cell.recheck else ", regression"
         workloads = dict.fromkeys(name for record in records for name in record.workload)
         planned = plan.workloads if has_chosen_workloads(plan) else ()
         yield plan.builds_name, cluster, ", ".join(workloads or planned), ", ".join(plan.faults) or "none"

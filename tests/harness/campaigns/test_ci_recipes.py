@@ -34,7 +34,8 @@ def test_campaign_is_the_process_that_github_signals(tmp_path):
 
 def test_an_evicted_cache_is_restored_from_the_last_artifact(tmp_path):
     cached = ["a-2027Z/bisected/b.json", "a-2027Z/bisections.json", "a-2027Z/findings.json", ".search/c.json"]
-    for name in (*cached, "a-2027Z/run/findings.json", "a-2027Z/campaign.json"):
+    cached.append("a+failures/run.json")
+    for name in (*cached, "a-2027Z/run/findings.json", "a-2027Z/campaign.json", "a+failures/d.html"):
         (tmp_path / "last/results" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "last/results" / name).touch()
     (step,) = re.findall(r"(?s)for night in .*? done\n", (ROOT / "campaigns/ci/github.yml").read_text())

@@ -1,0 +1,184 @@
+"""Chooses the *rechecks* of a night: replays of one run for each failure on real nodes that is not gone yet.
+
+Fresh seeds may not meet a rare failure for many nights, so they are slow to show that it is gone. A replay of a failed
+run usually shows it far more often. A recheck is a regression that the night keeps by itself: a cell with a scenario,
+and a combination of its own in the history. So its failures count like any other, and its clean runs count for "Gone"
+at the rate that it has had on builds with the failure (`history/periods.py`). That rate is measured from the night of
+the first sighting on, since the next build may have the fix. The failed run itself was chosen for failing, and is no
+part of it.
+
+The scenarios lie beside the pages of the failures. They outlive their runs, and get tonight's build before each use.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from splitbrain.harness.campaigns.history.periods import Period
+from splitbrain.harness.campaigns.history.records import name_combinations
+from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
+from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
+from splitbrain.harness.campaigns.matrix import Cell, Recheck
+from splitbrain.harness.campaigns.output.failure_pages import name_failures_folder
+from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
+from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.failures.experiment import can_experiment_with
+from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
+from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.classification import count_unjudged
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.progress import ProgressReporter
+
+MAX_RECHECK_SHARE = 1 / 3  # of the budget
+WANTED_FAILURES = 5  # for a rate. After 5 failures in 10 runs it takes 9 clean ones, but 19 after 2 in 4.
+MIN_CLEAN_RUNS = 10  # Before that many runs, no replay counts as weak either.
+MAX_RUNS = 100  # of one recheck in one night
+RESERVED_RUNS = 20  # for each failure
+MAX_RUNS_WITHOUT_VERDICT = 3  # beyond the judged ones
+WEAK_RATE = 1 / 5
+
+
+class _Candidate(NamedTuple):
+    """A failed run, and how its replays have done."""
+
+    run: str  # relative to the results
+    combination: str
+    cell: Cell  # tonight's, of that combination
+    failed: int
+    tries: int
+
+    @property
+    def rank(self) -> tuple[int, float]:
+        """The best has the lowest. An untried one gets its turn once the others have turned out to be weak."""
+        if not self.tries:
+            return 1, 0.0
+        is_weak = self.tries >= MIN_CLEAN_RUNS and self.failed < WEAK_RATE * self.tries
+        return 2 if is_weak else 0, -self.failed / self.tries
+
+
+class RecheckPlanner:
+    def __init__(self, folder: Path, metadata: CampaignMetadata, progress: ProgressReporter) -> None:
+        self._results_folder = folder.parent
+        self._scenarios_folder = folder.parent / name_failures_folder(metadata.campaign)
+        self._folder = folder
+        self._metadata = metadata
+        self._progress = progress
+        self._cells = dict(zip(name_combinations(metadata.cells), metadata.cells, strict=True))
+        self._earlier_signatures: set[str] | None = None
+
+    def estimate_seconds(self, results: CampaignResults, known: Sequence[KnownFailure]) -> float:
+        """Returns how much of the night to reserve. The dispatcher asks several times a second."""
+        tallies = [tally for cell, tally in zip(results.cells, results.tallies, strict=True) if _can_recheck(cell)]
+        if not (run_count := sum(tally.run_count for tally in tallies)):
+            return 0.0
+        if self._earlier_signatures is None:
+            failures = self._list_open_failures(results, known)
+            self._earlier_signatures = {each.group.signature for each in failures if self._rank_candidates(each.period)}
+        tonight = {signature for index, signature in results.buckets if _can_recheck(results.cells[index])}
+        run_seconds = sum(tally.wall_seconds for tally in tallies) / run_count
+        jobs = sum(tally.wall_seconds for tally in results.tallies) / max(1.0, results.elapsed_seconds)
+        seconds = len(self._earlier_signatures | tonight) * RESERVED_RUNS * run_seconds / max(1.0, jobs)
+        return min(seconds, MAX_RECHECK_SHARE * self._metadata.budget_seconds)
+
+    def make_cells(self, results: CampaignResults, known: Sequence[KnownFailure]) -> list[Cell]:
+        """Writes their scenarios, and deletes those that no open failure needs. Failures of one run share a cell."""
+        broken = [cell for index, cell in enumerate(results.cells) if results.is_build_broken(index)]
+        cells: dict[str, Cell] = {}
+        needed: set[Path] = set()
+        for failure in self._list_open_failures(results, known):
+            candidates = self._rank_candidates(failure.period)
+            needed.update(self._locate_scenario(each.run) for each in candidates if each.tries)
+            usable = (self._make_cell(failure, each) for each in candidates if each.cell not in broken)
+            if cell := next(filter(None, usable), None):
+                assert cell.recheck
+                needed.add(self._locate_scenario(cell.recheck.run))
+                cells[cell.scenario] = _merge(cells.get(cell.scenario, cell), cell)
+        for path in set(self._scenarios_folder.glob("*.json")) - needed:
+            with contextlib.suppress(OSError):
+                path.unlink()
+        return list(cells.values())
+
+    def _list_open_failures(self, results: CampaignResults, known: Sequence[KnownFailure]) -> list[FailureState]:
+        """Those that tonight's runs have not shown come first, even if these runs suffice to call them gone."""
+        night = sketch_night(self._metadata, results, known)
+        failures = list_failures(derive_lives_until(self._folder, self._metadata.campaign, night, known).values())
+        regressions = {name for name, cell in self._cells.items() if cell.regression or cell.scenario}
+        still_open = (each for each in failures if each.state is not State.GONE or each.is_news)
+        without_regression = (each for each in still_open if regressions.isdisjoint(each.period.combinations))
+        return sorted(without_regression, key=lambda each: each.life.is_seen_tonight(each.period))
+
+    def _rank_candidates(self, period: Period) -> list[_Candidate]:
+        """Of equally good ones, the newest comes first."""
+        candidates = (each for each in self._list_candidates(period) if each.failed or each.tries < MIN_CLEAN_RUNS)
+        at_hand = (
+            each
+            for each in candidates
+            if self._locate_scenario(each.run).is_file() or (self._results_folder / each.run).is_dir()
+        )
+        return sorted(at_hand, key=lambda each: each.rank)
+
+    def _list_candidates(self, period: Period) -> Iterator[_Candidate]:
+        groups = (each.group for each in reversed(period.sightings) if each.group and each.group.run)
+        own_sightings = set(map(id, period.sightings))
+        for run, combination in {group.run: group.example_combination for group in groups}.items():
+            if (cell := self._cells.get(combination)) and _can_recheck(cell):
+                own = [each for each in period.timeline if each.runs.recheck and each.runs.recheck.run == run]
+                failed = sum(each.failed for each in own if id(each) in own_sightings)
+                # The passes since the last sighting may be due to a fix.
+                tries = sum(each.runs.runs for each in own if not failed or each.number <= period.last.number)
+                yield _Candidate(run, combination, cell, failed, tries)
+
+    def _locate_scenario(self, run: str) -> Path:
+        return self._scenarios_folder / f"{Path(run).name}.json"
+
+    def _make_cell(self, failure: FailureState, candidate: _Candidate) -> Cell | None:
+        path, tonight = self._locate_scenario(candidate.run), candidate.cell.plan
+        try:
+            source = path if path.is_file() else self._results_folder / candidate.run
+            scenario = load_run_or_scenario_to_replay(Path(), str(source)).scenario
+            plan = replace(
+                scenario.plan, system=tonight.system, build=tonight.build, other_build=tonight.other_build, out=""
+            )
+            path.parent.mkdir(exist_ok=True)
+            write_atomically(path, encode_portable_scenario(replace(scenario, plan=plan), path.parent).decode())
+        except (UsageError, OSError) as error:
+            self._progress.print_message(f"{failure.life.id} is not rechecked with {candidate.run}: {error}")
+            return None
+        recheck = Recheck(candidate.run, candidate.combination, tuple(failure.group.all_signatures))
+        cell = Cell(plan, MAX_RUNS, unlimited=True, regression=True, scenario=relative_to_cwd(path), recheck=recheck)
+        needed = failure.period.count_runs_until_gone(cell.label, MAX_RUNS) if candidate.failed else 0
+        failures = max(1, WANTED_FAILURES - candidate.failed)
+        return replace(cell, recheck=replace(recheck, failures=failures, clean_runs=max(MIN_CLEAN_RUNS, needed)))
+
+
+def is_recheck_settled(results: CampaignResults, cell_index: int) -> bool:
+    """Returns whether further runs would add little tonight."""
+    recheck, tally = results.cells[cell_index].recheck, results.tallies[cell_index]
+    assert recheck
+    failed = max(tally.failures[signature] for signature in recheck.signatures)
+    unjudged = count_unjudged(tally.classes)
+    judged = tally.run_count - unjudged
+    has_answer = failed >= recheck.failures or judged - failed >= recheck.clean_runs
+    return has_answer or unjudged >= judged + MAX_RUNS_WITHOUT_VERDICT
+
+
+def _can_recheck(cell: Cell) -> bool:
+    """A night of simulations has runs enough, and no commit fixes a planted bug."""
+    return can_experiment_with(cell.plan) and not (cell.plan.planted_build or cell.regression or cell.scenario)
+
+
+def _merge(cell: Cell, other: Cell) -> Cell:
+    first, second = cell.recheck, other.recheck
+    assert first
+    assert second
+    signatures = tuple(dict.fromkeys([*first.signatures, *second.signatures]))
+    limits = max(first.failures, second.failures), max(first.clean_runs, second.clean_runs)
+    return replace(cell, recheck=Recheck(first.run, first.combination, signatures, *limits))
