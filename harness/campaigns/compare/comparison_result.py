@@ -200,17 +200,21 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns, total_alpha: float 
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # Each metric gets a share of `total_alpha`. Median latency matters most and gets 1/3. The others share 1/2.
-        #
-        # The remaining 1/6 is left unused, which widens the intervals a little. That offsets a bias: runs are added
-        # until the results look precise, so a comparison tends to stop when the runs agree by luck.
-        alpha = total_alpha / 3 if key == PRIMARY_METRIC else total_alpha / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
         values_a = [a.metrics[key] for a, _ in usable_pairs]
         values_b = [b.metrics[key] for _, b in usable_pairs]
-        ratios[key] = estimate_paired_ratio(values_a, values_b, alpha, min_spread)
+        ratios[key] = estimate_paired_ratio(values_a, values_b, share_alpha(key, total_alpha), min_spread)
     return ratios
+
+
+def share_alpha(key: str, total_alpha: float = ALPHA) -> float:
+    """Returns a metric's share. Median latency matters most and gets 1/3. The others share 1/2.
+
+    The remaining 1/6 is left unused, which widens the intervals a little. That offsets a bias: runs are added until the
+    results look precise, so a comparison tends to stop when the runs agree by luck.
+    """
+    return total_alpha / 3 if key == PRIMARY_METRIC else total_alpha / 2 / (len(METRIC_KEYS) - 1)
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:

@@ -20,6 +20,7 @@ POWER = 0.8  # The statistical power: the probability that a comparison detects 
 # The largest allowed magnitude of a logarithm. Larger values are clamped, so that their exponentials stay finite and
 # printable.
 MAX_LOG_FACTOR = 100.0
+MAX_ESTIMATED_PAIRS = 1000
 
 
 class Ratio(Estimate, frozen=True):
@@ -69,6 +70,20 @@ def estimate_paired_ratio(
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)
+
+
+def estimate_pairs_to_exclude(ratio: Ratio, bound: float, alpha: float) -> int | None:
+    """Returns after how many pairs in all the interval would exclude `bound`, if the estimate and the spread stay.
+
+    Returns None without an interval, or if the estimate is so close to the bound that nobody would wait.
+    """
+    if not (ratio.value and ratio.low and ratio.high):
+        return None
+    counts = np.arange(ratio.pairs, max(ratio.pairs, MAX_ESTIMATED_PAIRS) + 1)
+    widths = special.stdtrit(counts - 1, 1 - alpha / 2) / np.sqrt(counts)
+    margins = math.log(ratio.high / ratio.low) / 2 * widths / widths[0]
+    enough = counts[margins < abs(math.log(ratio.value / bound))]
+    return int(enough[0]) if len(enough) else None
 
 
 def _logs_of_positive_values(values: Sequence[float]) -> NDArray[np.float64]:

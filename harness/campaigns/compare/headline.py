@@ -87,14 +87,30 @@ def describe_speed(ratios: Mapping[str, Ratio]) -> str:
     faster = [figure for figure in reversed(figures) if figure.ratio.differs and figure.loss < 0]
     if slower:
         return f"Slower: {', but '.join(figure.describe() for figure in (slower[0], *faster[:1]))}"
-    for figure in figures:
-        if figure.metric.key in STEADY_SPEED_KEYS and figure.loss >= MIN_SUSPICIOUS_LOSS:
-            return f"Undecided: {figure.describe()}"
+    if suspicious := _list_suspicious_figures(ratios):
+        return f"Undecided: {suspicious[0].describe()}"
     if faster:
         return f"Faster: {faster[0].describe()}"
     if any(ratio.differs for ratio in ratios.values()):
         return "no difference shown in latency or throughput"
     return "no difference shown" if 0 < ratios[PRIMARY_METRIC].pairs < MIN_PAIRS else "no difference"
+
+
+def find_open_bounds(
+    ratios: Mapping[str, Ratio], limits: Mapping[str, float], statuses: Mapping[str, LimitStatus]
+) -> dict[str, float]:
+    """Returns, for each figure that leaves the line undecided, the ratio that its interval has yet to exclude."""
+    if not limits:
+        return {} if has_lost_speed(ratios) else {each.metric.key: 1.0 for each in _list_suspicious_figures(ratios)[:1]}
+    if LimitStatus.EXCEEDED in statuses.values():
+        return {}
+    undecided = (metric for metric in METRICS if statuses.get(metric.name) == LimitStatus.UNDECIDED)
+    return {metric.key: metric.convert_to_ratio(limits[metric.key]) for metric in undecided}
+
+
+def _list_suspicious_figures(ratios: Mapping[str, Ratio]) -> list[_Figure]:
+    steady = (figure for figure in _list_figures(ratios, {}) if figure.metric.key in STEADY_SPEED_KEYS)
+    return [figure for figure in steady if figure.loss >= MIN_SUSPICIOUS_LOSS]
 
 
 def has_lost_speed(ratios: Mapping[str, Ratio]) -> bool:

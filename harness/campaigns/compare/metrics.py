@@ -9,11 +9,14 @@ import msgspec
 import numpy as np
 import pandas as pd
 
+from splitbrain.harness.analysis.review.slowdowns import measure_wait_ns
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.record.client_errors import CAS_REJECTIONS
+from splitbrain.harness.runner.run_log_file import read_run_log
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION
@@ -41,6 +44,9 @@ class ComparisonMetric(msgspec.Struct, frozen=True):
         )
         return Estimate(value, high, low) if self.more_is_better else Estimate(value, low, high)
 
+    def convert_to_ratio(self, loss: float) -> float:
+        return 1 / (1 + loss) if self.more_is_better else 1 + loss
+
 
 METRICS = (
     ComparisonMetric("availability", "availability", "share of operations answered", more_is_better=True),
@@ -62,6 +68,7 @@ class RunMetrics(msgspec.Struct, frozen=True):
     record: RunResult
     metrics: dict[str, float]
     known_signatures: frozenset[str] = frozenset()  # those of its failures that the marks of `--known` cover
+    cpu_wait_share: float | None = None  # of the measured time, in which a node or a client waited for a processor
 
 
 def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics:
@@ -83,7 +90,15 @@ def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics
     metrics["failover"] = outages.loc[outages["kind"] == "leader-kill", "seconds"].astype("float64").median()
     if has_response.any():
         metrics |= _measure_speed(operations[has_response], float(operations["end"].max()), Path(record.run), plan)
-    return RunMetrics(record, metrics)
+    return RunMetrics(record, metrics, cpu_wait_share=_measure_cpu_wait_share(Path(record.run), plan))
+
+
+def _measure_cpu_wait_share(folder: Path, plan: Plan) -> float | None:
+    end_ns = plan.baseline_ns if plan.side else plan.end_ns
+    try:
+        return None if plan.cluster == "sim" else measure_wait_ns(read_run_log(folder), 0, end_ns) / end_ns
+    except UsageError:
+        return None
 
 
 def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, plan: Plan) -> dict[str, float]:

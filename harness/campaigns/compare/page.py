@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     format_comparison_table,
     is_vague,
 )
-from splitbrain.harness.campaigns.compare.metrics import METRICS
+from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric
 from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
 from splitbrain.harness.util.stats import Estimate
 
@@ -23,20 +23,33 @@ MARGIN = 1.2
 
 
 class ChartRow(NamedTuple):
-    name: str
+    """It is drawn by its loss, so that worse is always to the right. Its texts give the change of the figure itself."""
+
+    metric: ComparisonMetric
     loss: Estimate
     limit: float | None
     tone: str  # "worse", "better" or ""
 
     @property
     def text(self) -> str:
-        return _format_loss(self.loss.value or 0)
+        return self._format_change(self.loss.value or 0)
 
     @property
     def interval(self) -> str:
         if self.loss.low is None or self.loss.high is None:
             return "too few runs"
-        return f"{_format_loss(self.loss.low)} to {_format_loss(self.loss.high)}"
+        return " to ".join(
+            map(self._format_change, sorted([self.loss.low, self.loss.high], key=self.metric.convert_to_ratio))
+        )
+
+    @property
+    def limit_text(self) -> str:
+        limit = self.limit or 0
+        return self._format_change(limit) if self.metric.more_is_better else f"{100 * limit:g} %"
+
+    def _format_change(self, loss: float) -> str:
+        percent = round(100 * (self.metric.convert_to_ratio(loss) - 1))
+        return f"{percent:+,} %".replace("-", "\N{MINUS SIGN}") if percent else "0 %"
 
 
 def render_comparison_markdown(comparison: Comparison) -> str:
@@ -65,7 +78,7 @@ def render_comparison_page(comparison: Comparison, runs_url: str = "") -> str:
         comparison=comparison,
         rows=rows,
         find_position=find_position,
-        axis_labels=[_format_loss(1 / (1 + axis_end) - 1), _format_loss(axis_end)],
+        axis_factor=1 + axis_end,
         table=format_comparison_table(comparison),
         served=bool(runs_url),
         runs=[(run, f"{runs_url}{quote(Path(run.run).name)}/report.html") for run in comparison.runs],
@@ -82,10 +95,5 @@ def _list_chart_rows(comparison: Comparison) -> list[ChartRow]:
         tone = ("worse" if (loss.value or 0) > 0 else "better") if ratio.differs else ""
         if limit is not None and check_ratio_against_limit(metric, ratio, limit) is LimitStatus.UNDECIDED:
             tone = "undecided"
-        rows.append(ChartRow(metric.name, Estimate(loss.value) if is_vague(ratio) else loss, limit, tone))
+        rows.append(ChartRow(metric, Estimate(loss.value) if is_vague(ratio) else loss, limit, tone))
     return sorted(rows, key=lambda row: row.limit is None)
-
-
-def _format_loss(loss: float) -> str:
-    percent = round(100 * loss)
-    return f"{percent:+,} %".replace("-", "\N{MINUS SIGN}") if percent else "0 %"

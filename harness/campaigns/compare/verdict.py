@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from statistics import fmean
 
+from splitbrain.harness.analysis.review.slowdowns import BUSY_SHARE
 from splitbrain.harness.campaigns.compare.comparison_result import (
     MIN_PAIRS,
     PRIMARY_METRIC,
@@ -29,9 +30,21 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     format_min_detectable_difference,
     is_run_conclusive,
     is_vague,
+    share_alpha,
 )
-from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_geometric_mean
-from splitbrain.harness.campaigns.compare.headline import describe_limits, describe_speed, has_lost_speed
+from splitbrain.harness.campaigns.compare.confidence_intervals import (
+    ALPHA,
+    MAX_ESTIMATED_PAIRS,
+    Ratio,
+    estimate_geometric_mean,
+    estimate_pairs_to_exclude,
+)
+from splitbrain.harness.campaigns.compare.headline import (
+    describe_limits,
+    describe_speed,
+    find_open_bounds,
+    has_lost_speed,
+)
 from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
 from splitbrain.harness.campaigns.compare.violations import (
     BLAME_LEVEL,
@@ -108,7 +121,8 @@ def _decide_outcome_and_lines(
     pair_counts = _classify_pairs(pairs)
     outcome = decide_outcome(pair_counts, [safety], Tolerance.ALL)
     if safety != Outcome.VIOLATION and not are_unjudged_tolerated(pair_counts, Tolerance.ALL):
-        return outcome, [*_explain_too_few_conclusive_pairs(pairs, pair_counts), *_describe_failures(a, b)]
+        reasons = [*_explain_too_few_conclusive_pairs(pairs, pair_counts), *_describe_saturation(pairs)]
+        return outcome, [*reasons, *_describe_failures(a, b)]
 
     limit_statuses = check_performance_limits(a, b, ratios, limits)
     if LimitStatus.EXCEEDED in limit_statuses.values():
@@ -124,6 +138,10 @@ def _decide_outcome_and_lines(
         *_describe_metric_differences(a, b, ratios, differing),
         *_describe_limit_statuses(limit_statuses, limits),
     ]
+    if bounds := find_open_bounds(ratios, limits, limit_statuses) if safety == Outcome.PASS else {}:
+        figures.append(_describe_missing_pairs(pairs, ratios, bounds))
+    if bounds or outcome == Outcome.INCONCLUSIVE:
+        figures += _describe_saturation(pairs)
     if not limits or PRIMARY_METRIC in limits:  # Otherwise it would seem to be about the figure that has a limit.
         figures += _describe_detectable_difference(pairs, ratios[PRIMARY_METRIC], target_difference)
     if safety == Outcome.PASS and outcome != Outcome.PASS:  # Only a limit has decided.
@@ -301,6 +319,27 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
     # metrics, such as `--limit 20%`, warn only if nothing was measured at all.
     if unmeasured and (not statuses or len(limits) < len(METRICS)):
         yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
+
+
+def _describe_missing_pairs(pairs: PairedRuns, ratios: Mapping[str, Ratio], bounds: Mapping[str, float]) -> str:
+    """A figure may lack some pairs, so its own count is scaled to those that were made."""
+    made, needed = len(pairs.complete_pairs), 0
+    for key, bound in bounds.items():
+        ratio = ratios[key]
+        if ratio.pairs <= 1:
+            return f"too few pairs of runs have measured {key} to tell how many more it needs"
+        if (count := estimate_pairs_to_exclude(ratio, bound, share_alpha(key))) is None:
+            return f"if the estimate of {key} holds, even {MAX_ESTIMATED_PAIRS:,} pairs of runs would not decide"
+        needed = max(needed, made + 1, math.ceil(count * made / ratio.pairs))
+    text = f"if the estimates hold, a decision takes about {format_count(needed - made, 'more pair')} of runs"
+    return text if pairs.find_new_failures else f"{text}: --seeds {needed}"  # A campaign has no such option.
+
+
+def _describe_saturation(pairs: PairedRuns) -> Iterator[str]:
+    if shares := [run.cpu_wait_share for _, run in pairs.runs if run.cpu_wait_share is not None]:
+        share = fmean(shares)
+        state = "saturated" if share > BUSY_SHARE else "not saturated"
+        yield f"the machine was {state}: the runs waited for a processor for {100 * share:.0f} % of the measured time"
 
 
 def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_difference: float) -> Iterator[str]:

@@ -120,7 +120,10 @@ def trace_speed(latest: ComparedBuilds, nights: Sequence[CampaignSummary]) -> li
 
 def _make_speed_bar(metric: ComparisonMetric, began: str, compared: ComparedBuilds) -> Bar:
     share = metric.convert_to_loss(compared.ratios[metric.key])
-    text = f"{100 * (share.value or 0):+.0f} %"
+    change = metric.convert_to_ratio(share.value or 0) - 1
+    text = f"{100 * change:+.0f} %"
+    if metric.more_is_better:  # Its sign would contradict the bar, which points up for worse.
+        text = f"{100 * abs(change):.0f} % {'less' if change < 0 else 'more'}"
     baseline = compared.baseline_identity.describe(compared.baseline)
     tooltip = f"{compared.identity.label or 'unknown build'}, on {began}: {text} against {baseline}"
     return Bar(_shorten(compared.identity, began), text, share, tooltip)

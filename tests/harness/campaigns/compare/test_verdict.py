@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Container
 from pathlib import Path
 
@@ -215,6 +216,37 @@ class TestLimits:
         assert comparison.outcome == outcome
         assert ("beyond the limit: latency p50" in comparison.message) == (outcome == Outcome.VIOLATION)
         assert ("more seeds are needed" in comparison.message) == (outcome == Outcome.INCONCLUSIVE)
+
+    @pytest.mark.parametrize("slowdown, limits", [(1.18, {"p50": 0.2}), (1.22, {"p50": 0.2}), (1.1001, {})])
+    def test_undecided_figure_says_how_many_pairs_decide_it(self, slowdown: float, limits: dict[str, float]) -> None:
+        def compare(pairs: int) -> str:
+            return compare_measured_runs(*make_runs_with_slowdown(slowdown, pairs), **limits).message
+
+        made = 4 if limits else 2
+        ((more, total),) = re.findall(r"about (\d+) more pairs? of runs: --seeds (\d+)", compare(made))
+        assert int(total) == made + int(more)
+        assert compare(int(total) - 1).startswith("Undecided")
+        assert not re.search("Undecided|more pair", compare(int(total)))
+
+    @pytest.mark.parametrize("pairs, words", [(1, "too few pairs of runs have"), (10, "even 1,000 pairs")])
+    def test_no_number_of_pairs_is_promised_without_grounds(self, pairs: int, words: str) -> None:
+        assert words in compare_measured_runs(*make_runs_with_slowdown(1.2, pairs), p50=0.2).message
+
+    @pytest.mark.parametrize(
+        "slowdown, share, states",
+        [(1.2, 0.6, ["saturated"]), (1.2, 0.1, ["not saturated"]), (1.2, None, []), (1.5, 0.6, [])],
+    )
+    def test_undecided_comparison_says_whether_the_machine_was_saturated(self, slowdown, share, states) -> None:
+        sides = ([replace(run, cpu_wait_share=share) for run in runs] for runs in make_runs_with_slowdown(slowdown))
+        assert re.findall("the machine was (.*?):", compare_measured_runs(*sides, p50=0.2).message) == states
+
+    @pytest.mark.parametrize("key", ["throughput", "p99"])
+    def test_page_shows_each_figure_with_its_own_sign(self, key: str) -> None:
+        runs_a, runs_b = make_runs_with_slowdown(1.0)
+        for run in runs_b:
+            run.metrics[key] *= 1.15
+        page = render_comparison_page(compare_measured_runs(runs_a, runs_b))
+        assert re.findall(r'aria-label="\+15 %" class="(\w+)"', page) == ["better" if key == "throughput" else "worse"]
 
     def test_unavailable_runs_count_against_the_limits(self) -> None:
         """Such runs have no timings, so a build that dies in half of its runs would otherwise look just as good."""

@@ -378,5 +378,5 @@ def test_speed_is_drawn_against_one_baseline_and_more_is_always_worse():
 
     nights = [compare("c", "git:v2", 0.5), compare("b", "git:v1", 0.5), compare("a", "git:v2", 1.0)]
     throughput, latency = trace_speed(nights[0].comparisons[0], nights)
-    assert [(bar.build, bar.text) for bar in throughput.bars] == [("a", "+0 %"), ("c", "+100 %")]
+    assert [(bar.build, bar.text) for bar in throughput.bars] == [("a", "0 % more"), ("c", "50 % less")]
     assert (throughput.is_bad(throughput.bars[-1]), latency.is_bad(latency.bars[-1])) == (True, False)
