@@ -350,8 +350,8 @@ def _describe_cause(example: FailureExample, evidence: Evidence) -> _Cause:
 
 
 def _describe_first_start_crash(example: FailureExample) -> str:
-    """The run's story lacks that step."""
-    return example.first_start_crash and f"{example.first_start_crash}; {FIRST_START_FACTS[0]}"
+    """Says more than the run's story: what was at stake, and how to spare that start."""
+    return example.first_start_crash and "; ".join([example.first_start_crash, *FIRST_START_FACTS[:2]])
 
 
 def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: Evidence) -> _Cause:

@@ -22,6 +22,8 @@ from splitbrain.harness.campaigns.sightings import GroupStatus, TargetSighting, 
 from splitbrain.harness.diagnosis.conditions import ConditionSet, select_settings
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.diagnosis.marks import KnownFailure
+from splitbrain.harness.diagnosis.signatures import parse_signature
+from splitbrain.harness.faults.crashes.records import AFTER_FIRST_START_KILL, FIRST_START_RULE
 from splitbrain.harness.migrations.decoding import decode_versioned
 from splitbrain.harness.migrations.nights import upgrade_summary
 from splitbrain.harness.outcome import Outcome
@@ -111,6 +113,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     is_primary: bool = True  # whether the report of `run` is about this failure
     is_unexplained: bool = False  # whether the runs that give it its status prove no violation
     combinations: list[str] = []  # in which it occurred, as the history names them
+    follows_first_start_kill: bool = False  # whether all its sightings do
     example_combination: str = ""  # that of `run`
     since: list[str] = []  # what the history says about its beginning, the first sighting first
     commit_range: tuple[str, str] | None = None  # a commit whose nights lacked it, and the first one that had it
@@ -131,6 +134,8 @@ class GroupSummary(msgspec.Struct, frozen=True):
     @property
     def title(self) -> str:
         title = textwrap.shorten(describe_failure_signature(self.signature), MAX_TITLE_LENGTH, placeholder=" ...")
+        if self.follows_first_start_kill and parse_signature(self.signature).detail != FIRST_START_RULE:
+            title = f"{title}, {AFTER_FIRST_START_KILL}"
         return name_failure(title, is_unexplained=self.is_unexplained)
 
     @property

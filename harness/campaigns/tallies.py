@@ -25,7 +25,9 @@ from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.rates import JudgedRun
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
+from splitbrain.harness.config.spec import CHAOS
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import find_group_signature, identify
 from splitbrain.harness.diagnosis.marks import KnownFailure
@@ -33,6 +35,7 @@ from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature, select_failures
 from splitbrain.harness.failures.other_violations import OTHER_VIOLATIONS_FOLDER
 from splitbrain.harness.failures.replay import format_command_to_repeat_run
+from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
@@ -76,12 +79,20 @@ class FailureExample(msgspec.Struct, frozen=True):
     is_replay: bool = False  # whether `command` replays the run, instead of running its seed
     first_start_crash: str = ""  # see `Finding`
     is_recheck: bool = False
+    fault_type_count: int = 0
 
     @property
     def rank(self) -> tuple[int, ...]:
-        """The example with the lowest rank is the best one."""
+        """The best example has the lowest rank. Of those with a report about this failure, it is the simplest."""
         origin = self.is_from_experiment, self.is_recheck
-        return self.is_unexplained, not self.run, *origin, not self.is_primary, self.operation_count
+        return (
+            self.is_unexplained,
+            not self.run,
+            *origin,
+            not self.is_primary,
+            self.fault_type_count,
+            self.operation_count,
+        )
 
 
 class FailureBucket(msgspec.Struct):
@@ -175,11 +186,15 @@ class FailureGroup(msgspec.Struct):
         return list(dict.fromkeys([*first, *(sighting for bucket in self.buckets for sighting in bucket.examples)]))
 
     @property
+    def follows_first_start_kill(self) -> bool:
+        return all(example.first_start_crash for bucket in self.buckets for example in bucket.examples.values())
+
+    @property
     def best_bucket(self) -> FailureBucket:
         """Chooses the example run to show for this group of failures, and returns the `FailureBucket` holding it.
 
         It has the group's status. A violation is preferred, and then a run with a results folder. Ties go to a run that
-        shows the group's most frequent signature, and then to the run with the fewest operations.
+        shows the group's most frequent signature, and then to the simplest run.
         """
         usual_signature = self.signatures[0]
         return min(
@@ -424,6 +439,7 @@ class CampaignResults:
             is_replay=bool(row.run) and (bool(cell.scenario) or should_track_faults_across_runs(cell.plan)),
             first_start_crash=finding.first_start_crash if finding else "",
             is_recheck=bool(cell.recheck),
+            fault_type_count=_count_fault_types(cell.plan, result.record),
         )
 
     def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
@@ -516,6 +532,13 @@ class CampaignResults:
         failed_runs = _count_runs(bucket for bucket in buckets if not bucket.is_from_experiment)
         # A symptom that is back also counts in the runs of experiments, which the total lacks.
         return wilson_interval(min(failed_runs, total_runs), total_runs)
+
+
+def _count_fault_types(plan: Plan, record: RunResult) -> int:
+    """A simulation records only its plan, so chaos counts as all types there."""
+    if record.observation:
+        return len(record.observation.conditions.faults)
+    return len(FAULT_TYPES if CHAOS in plan.faults else set(map(parse_fault_type_from_name, plan.faults)))
 
 
 def _has_started(record: RunResult) -> bool:

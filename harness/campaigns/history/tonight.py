@@ -79,6 +79,7 @@ def _sketch_group(results: CampaignResults, group: FailureGroup) -> GroupSummary
         story=example.story,
         is_primary=example.is_primary,
         combinations=list(dict.fromkeys(names[index] for index in group.cell_indexes)),
+        follows_first_start_kill=group.follows_first_start_kill,
         example_combination=names[example.cell],
         renamed_signatures=sorted(pair for pair in results.renamed_signatures if pair[1] in group.signatures),
     )

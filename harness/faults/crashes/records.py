@@ -100,6 +100,7 @@ FIRST_START_ADVICE = (
     "if the adapter's own set-up was interrupted, start the node through `sh -c`: a search then spares its first start"
 )
 FIRST_START_RULE = "first-start"
+AFTER_FIRST_START_KILL = "after a kill during the first start"
 FIRST_START_FACTS = (
     "no data was at stake, since no client had sent anything before that crash",
     "if an interrupted first start needs an operator, set `survives_first_start_crash = False` in the adapter",

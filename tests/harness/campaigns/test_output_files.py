@@ -14,13 +14,17 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns import campaign_folder, campaign_outcome
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
+from splitbrain.harness.campaigns.jobs import JobResult, summarize_run_for_campaign
+from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.markdown import describe_pauses, format_github_annotations
 from splitbrain.harness.campaigns.progress_journal import write_campaign_metadata
+from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind
+from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind, ConditionSet
 from splitbrain.harness.diagnosis.evidence import Evidence, Support
 from splitbrain.harness.diagnosis.findings import Finding
+from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.causes.experiment import Trial, conclude_experiment, write_experiment
 from splitbrain.harness.reports.text.findings import format_finding_as_line
@@ -32,6 +36,7 @@ from tests.support.harness.fake_campaign import (
     INCONCLUSIVE_CHECK,
     STALE_FOLLOWER_READ,
     FakeRunner,
+    make_result_with_findings,
     run_campaign_with_findings,
     run_fake_campaign,
 )
@@ -175,6 +180,26 @@ def test_summary_names_a_crash_in_a_first_start(tmp_path: Path) -> None:
     crash = replace(make_exit("bad magic", "n1 could not start again"), first_start_crash="n1 was killed early")
     report = run_campaign_with_findings(tmp_path, [crash])
     assert "before it: n1 was killed early; no data was at stake" in (report.folder / "summary.md").read_text()
+
+
+@pytest.mark.parametrize("crash", ["n1 was killed early", ""])
+def test_title_names_a_kill_during_the_first_start(tmp_path: Path, crash: str) -> None:
+    report = run_campaign_with_findings(tmp_path, [replace(make_exit("bad magic"), first_start_crash=crash)])
+    (group,) = summarize_failure_groups(report)
+    assert group.title.endswith("bad magic, after a kill during the first start") == bool(crash)
+    assert ("survives_first_start_crash" in group.cause) == bool(crash)
+
+
+@pytest.mark.parametrize("faults, simplest", [(["kill", "pause"], 2), (["partition"], 1)])
+def test_example_has_the_fewest_types_of_fault_and_then_of_operations(tmp_path: Path, faults, simplest) -> None:
+    results = CampaignResults([Cell(Plan(faults=("chaos",)), 2)], tmp_path)
+    for seed, own_faults in enumerate([faults, ["partition"]], 1):
+        record = make_result_with_findings(Plan(seed=seed), make_exit("a"))
+        record.operations = {"ok": 100 * seed}
+        record.observation = Observation("", ConditionSet(faults=tuple(own_faults)))
+        results.add_job_result(JobResult(0, seed, record, [summarize_run_for_campaign(record)]))
+    results.apply_marks(())
+    assert results.group_failures()[0].best_bucket.example.seed == simplest
 
 
 def test_further_failure_of_a_run_names_the_first(tmp_path: Path) -> None:
