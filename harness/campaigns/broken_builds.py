@@ -24,11 +24,11 @@ def list_broken_builds(
     indexes = [index for index in range(len(results.cells)) if results.is_build_broken(index)]
     nights, names = list(earlier) if indexes else [], name_combinations(results.cells)
     all_ranges = [*(each for night in reversed(nights) for each in night.commit_ranges), *ranges]
-    for error in dict.fromkeys(results.tallies[index].start_error for index in indexes):
-        own = [index for index in indexes if results.tallies[index].start_error == error]
+    for error in dict.fromkeys(results.starts[index].error for index in indexes):
+        own = [index for index in indexes if results.starts[index].error == error]
         combination, build, plan = names[own[0]], builds[own[0]], results.cells[own[0]].plan
         combinations = [names[index] for index in own]
-        blame = results.tallies[own[0]].start_blame
+        blame = results.starts[own[0]].blame
         compiles = blame.stage is not BuildStage.MAKE
         # An upgrade has a second build, for which no new commit is to blame. The nodes first start with `plan.build`.
         if blame.is_other_build != plan.tests_other_build:

@@ -6,7 +6,7 @@
 - `retention.py` frees space, and `night_repair.py` mends what earlier nights have left.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
 - `rechecks.py` adds replays of the failures that are not gone yet.
-- `progress_journal.py` stores the results, and `tallies.py` counts them.
+- `progress_journal.py` stores the results, and `tallies.py` enters them into `night_table.py`.
 - `auto_shrink.py`, `compare/`, `bisection/night.py` and `experiments.py` follow the last run.
 
 A run that passed or has a failure is never retried. Only a run with an infrastructure error may be.
@@ -128,19 +128,25 @@ def run_campaign(
                 campaign, file, out, digest, progress, locks, fresh=fresh
             )
             metadata = _repair_earlier_nights(campaign, folder, metadata, deletions, pool, progress)
-            open_bisections = partial(NightBisections, progress=progress, max_jobs=max_jobs, has_workers=has_workers)
-            if bisections := open_bisections(folder, metadata, CommitLog(metadata.cells)) if campaign.bisect else None:
+
+            def open_bisections(metadata: CampaignMetadata) -> NightBisections | None:
+                """The rechecks add cells to the metadata."""
+                log = CommitLog(metadata.cells)
+                own = NightBisections(folder, metadata, log, progress, max_jobs=max_jobs, has_workers=has_workers)
+                return own if campaign.bisect else None
+
+            if bisections := open_bisections(metadata):
                 bisections.print_warnings()
             locks.callback(mask_unfinished_runs, folder)
             can_recheck = campaign.recheck and campaign.time and not has_workers  # A worker lacks the scenarios.
             rechecks = RecheckPlanner(folder, metadata, progress) if can_recheck else None
             dispatcher = JobDispatcher(
-                campaign, folder, metadata, pool, progress, bisections, rechecks, with_experiments=with_experiments
+                campaign, folder, metadata, pool, progress, open_bisections, rechecks, with_experiments=with_experiments
             )
             report = dispatcher.run_all_jobs(startup_seconds=time.monotonic() - began)
-            commit_log = CommitLog(report.metadata.cells)  # The rechecks have added cells.
-            bisections = open_bisections(folder, report.metadata, commit_log) if campaign.bisect else None
-            report = _follow_up_runs(report, commit_log, bisections, progress, with_experiments=with_experiments)
+            report = _follow_up_runs(
+                report, open_bisections(report.metadata), progress, with_experiments=with_experiments
+            )
             report = _write_final_results(report, dispatcher.fatal_error, progress)
         if report.ended:
             delete_expired_runs(report, campaign.keep, progress)
@@ -188,14 +194,13 @@ def _repair_earlier_nights(
 
 def _follow_up_runs(
     report: CampaignReport,
-    commit_log: CommitLog,
     bisections: NightBisections | None,
     progress: ProgressReporter,
     *,
     with_experiments: bool,
 ) -> CampaignReport:
     runs_ended = time.monotonic()
-    report = _add_commits(report, commit_log)
+    report = _add_commits(report)
     if report.ended:
         shrink_new_failures(report, progress)
         report = _run_comparisons(report, progress)
@@ -207,7 +212,8 @@ def _follow_up_runs(
     return report
 
 
-def _add_commits(report: CampaignReport, commit_log: CommitLog) -> CampaignReport:
+def _add_commits(report: CampaignReport) -> CampaignReport:
+    commit_log = CommitLog(report.metadata.cells)
     earlier = list(read_earlier_nights(report.folder, report.metadata.campaign))
     builds = commit_log.identify_builds(report.combinations)
     ranges = commit_log.list_ranges(builds, earlier)

@@ -317,11 +317,12 @@ def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
     for campaign in read_earlier_nights(report.folder, report.metadata.campaign):
         seen.update(campaign.symptoms, *(group.all_signatures for group in campaign.groups))
     symptoms: dict[str, SymptomSummary] = {}
-    for (_, sighting), bucket in report.results.symptoms.items():
-        if bucket.signature not in seen and sighting.judge(report.known) == GroupStatus.NEW:
-            first = SymptomSummary(bucket.signature, 0, bucket.example.reason, bucket.example.command)
-            symptom = symptoms.get(bucket.signature, first)
-            symptoms[bucket.signature] = replace(symptom, runs=symptom.runs + bucket.runs)
+    for (cell_index, sighting), example in report.results.symptoms.items():
+        signature = sighting.failure.signature
+        if signature not in seen and sighting.judge(report.known) == GroupStatus.NEW:
+            symptom = symptoms.get(signature, SymptomSummary(signature, 0, example.reason, example.command))
+            runs = report.results.tallies[cell_index].count_symptom(sighting)
+            symptoms[signature] = replace(symptom, runs=symptom.runs + runs)
     return list(symptoms.values())
 
 

@@ -7,7 +7,7 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from statistics import fmean, median_low
 
@@ -72,7 +72,7 @@ class JobDispatcher:
         metadata: CampaignMetadata,
         pool: WorkerPool,
         progress: ProgressReporter,
-        bisections: NightBisections | None = None,
+        open_bisections: Callable[[CampaignMetadata], NightBisections | None] = lambda _metadata: None,
         rechecks: RecheckPlanner | None = None,
         *,
         with_experiments: bool = True,
@@ -84,7 +84,8 @@ class JobDispatcher:
         self._pool = pool
         self._progress = progress
         self._with_experiments = with_experiments
-        self._bisections = bisections
+        self._open_bisections = open_bisections
+        self._bisections = open_bisections(metadata)
         self._rechecks = rechecks
         self._recheck_end_seconds = 0.0
         self._results = CampaignResults(metadata.cells, folder)
@@ -116,10 +117,11 @@ class JobDispatcher:
             now = time.monotonic()
             self._started_at = now - self._results.elapsed_seconds - startup_seconds
             self._next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
-            while self._poll_and_handle_errors():
-                pass
+            self._run_until_limit()
             if self._rechecks and not (self._is_stopping or self._has_enough_violations()):
                 self._run_rechecks(self._rechecks)
+                self._rechecks = None
+                self._run_until_limit()  # A failure that is still there takes little of the time reserved for it.
         return self._build_campaign_report(ended=not self._is_stopping)
 
     def read_finished_jobs(self) -> CampaignReport:
@@ -128,11 +130,15 @@ class JobDispatcher:
             self._restore_finished_jobs()
         return replace(self._build_campaign_report(ended=True), started_at=None, missing_clusters=())
 
+    def _run_until_limit(self) -> None:
+        while self._poll_and_handle_errors():
+            pass
+
     def _run_rechecks(self, planner: RecheckPlanner) -> None:
-        """If time is short, they leave half of it to the steps that follow."""
+        """If time is short, they leave a third of it to the steps that follow."""
         budget_seconds = self._metadata.budget_seconds
         seconds_left = budget_seconds - self._elapsed_seconds
-        seconds = max(seconds_left - self._estimate_final_seconds(), seconds_left / 2)
+        seconds = max(seconds_left - self._estimate_final_seconds(), 2 / 3 * seconds_left)
         self._recheck_end_seconds = self._elapsed_seconds + min(seconds, MAX_RECHECK_SHARE * budget_seconds)
         if not any(cell.recheck for cell in self._metadata.cells):  # A resumed night may have them.
             try:
@@ -143,8 +149,7 @@ class JobDispatcher:
             except Exception:  # Nothing may keep the campaign from reporting its failures.
                 logger.exception("the rechecks of %s cannot be planned", self._folder)
         self._scheduler.is_rechecking = True
-        while self._poll_and_handle_errors():
-            pass
+        self._run_until_limit()
         self._scheduler.is_rechecking = False
 
     def _add_cells(self, cells: Sequence[Cell]) -> None:
@@ -153,6 +158,7 @@ class JobDispatcher:
         self._metadata = metadata
         self._results.add_cells(cells)
         self._scheduler.add_cells(cells)
+        self._bisections = self._open_bisections(metadata)
 
     def _is_settled(self, cell_index: int) -> bool:
         cell, results = self._metadata.cells[cell_index], self._results

@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_spec
-from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
+from splitbrain.harness.config.rerun_command import list_non_default_settings
 from splitbrain.harness.config.spec import (
     CHAOS,
     FIELDS_DRAWN_BY_CHAOS,
@@ -51,6 +51,35 @@ FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
 SETTINGS_SEPARATOR = re.compile(r",\s*(?=[^,=]+=)")
 FRESH_SEEDS_PER_SIMULATED_JOB = 50
+
+
+class Combination(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What tells a cell's runs from those of others. Nights and bisections store its label, which must not change."""
+
+    target: str = ""
+    cluster: str = ""
+    workloads: tuple[str, ...] = ()  # empty if the adapter chooses them
+    faults: tuple[str, ...] = ()
+    settings: tuple[str, ...] = ()  # the others that are not at their defaults, such as "nodes 3"
+    origin: str = ""  # unless its runs are those of a matrix
+
+    @classmethod
+    def of(cls, plan: Plan) -> Combination:
+        workloads = plan.workloads if has_chosen_workloads(plan) else ()
+        return cls(plan.target_name, plan.cluster, workloads, plan.faults, tuple(list_non_default_settings(plan)))
+
+    @property
+    def parts(self) -> list[str]:
+        """Those of its label, apart from the origin."""
+        workloads = ["+".join(self.workloads)] if self.workloads else []
+        return [f"{self.target} on {self.cluster}", *workloads, "+".join(self.faults) or "no faults", *self.settings]
+
+    @property
+    def label(self) -> str:
+        if not self.target:
+            return self.origin
+        settings = ", ".join(self.parts)
+        return f"{self.origin} ({settings})" if self.origin else settings
 
 
 class Recheck(msgspec.Struct, frozen=True):
@@ -82,17 +111,20 @@ class Cell(msgspec.Struct, frozen=True):
     scenario: str = ""  # The path of a scenario file that every job runs, or "" to generate scenarios from the seeds.
     against: str = ""  # A baseline build with which the tested build is compared at the end of the campaign.
     limit: str = ""  # How much worse than the baseline the tested build's metrics may be, such as "p99=20%".
-    recheck: Recheck | None = None  # Set for a regression that the night has added by itself, after its other runs.
+    recheck: Recheck | None = None  # Set for a regression that the night has added by itself.
+
+    @property
+    def combination(self) -> Combination:
+        if self.recheck:
+            return Combination(origin=f"the rechecks of {Path(self.recheck.run).name}")
+        origin = self.scenario and f"the scenario {self.scenario}"
+        if self.regression:
+            origin = f"the regression {self.scenario or f'from seed {self.all_seeds[0]}'}"
+        return replace(Combination.of(self.plan), origin=origin)
 
     @property
     def label(self) -> str:
-        if self.recheck:
-            return f"the rechecks of {Path(self.recheck.run).name}"
-        settings = format_campaign_configuration_label(self.plan)
-        if not self.regression:
-            return settings
-        origin = self.scenario or f"from seed {self.all_seeds[0]}"
-        return f"the regression {origin} ({settings})"
+        return self.combination.label if self.regression else Combination.of(self.plan).label
 
     @property
     def in_memory(self) -> bool:
@@ -329,8 +361,4 @@ def has_chosen_workloads(plan: Plan) -> bool:
 
 def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
-    parts = [f"{plan.target_name} on {plan.cluster}"]
-    if has_chosen_workloads(plan):
-        parts.append("+".join(plan.workloads))
-    parts.append("+".join(plan.faults) or "no faults")
-    return ", ".join(parts) + format_non_default_settings_as_suffix(plan)
+    return Combination.of(plan).label

@@ -13,6 +13,7 @@ The scenarios lie beside the pages of the failures. They outlive their runs, and
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -32,10 +33,11 @@ from splitbrain.harness.failures.experiment import can_experiment_with
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter
+
+logger = logging.getLogger("splitbrain")
 
 MAX_RECHECK_SHARE = 1 / 3  # of the budget
 WANTED_FAILURES = 5  # for a rate. After 5 failures in 10 runs it takes 9 clean ones, but 19 after 2 in 4.
@@ -72,20 +74,24 @@ class RecheckPlanner:
         self._metadata = metadata
         self._progress = progress
         self._cells = dict(zip(name_combinations(metadata.cells), metadata.cells, strict=True))
-        self._earlier_signatures: set[str] | None = None
+        self._bucket_count = -1
+        self._failure_count = 0
 
     def estimate_seconds(self, results: CampaignResults, known: Sequence[KnownFailure]) -> float:
         """Returns how much of the night to reserve. The dispatcher asks several times a second."""
         tallies = [tally for cell, tally in zip(results.cells, results.tallies, strict=True) if _can_recheck(cell)]
         if not (run_count := sum(tally.run_count for tally in tallies)):
             return 0.0
-        if self._earlier_signatures is None:
-            failures = self._list_open_failures(results, known)
-            self._earlier_signatures = {each.group.signature for each in failures if self._rank_candidates(each.period)}
-        tonight = {signature for index, signature in results.buckets if _can_recheck(results.cells[index])}
+        if len(results.buckets) != self._bucket_count:
+            self._bucket_count = len(results.buckets)
+            try:
+                failures = self._list_open_failures(results, known)
+                self._failure_count = sum(bool(self._rank_candidates(each.period)) for each in failures)
+            except Exception:  # The runs must go on.
+                logger.exception("the rechecks of %s cannot be planned", self._folder)
         run_seconds = sum(tally.wall_seconds for tally in tallies) / run_count
         jobs = sum(tally.wall_seconds for tally in results.tallies) / max(1.0, results.elapsed_seconds)
-        seconds = len(self._earlier_signatures | tonight) * RESERVED_RUNS * run_seconds / max(1.0, jobs)
+        seconds = self._failure_count * RESERVED_RUNS * run_seconds / max(1.0, jobs)
         return min(seconds, MAX_RECHECK_SHARE * self._metadata.budget_seconds)
 
     def make_cells(self, results: CampaignResults, known: Sequence[KnownFailure]) -> list[Cell]:
@@ -118,12 +124,14 @@ class RecheckPlanner:
     def _rank_candidates(self, period: Period) -> list[_Candidate]:
         """Of equally good ones, the newest comes first."""
         candidates = (each for each in self._list_candidates(period) if each.failed or each.tries < MIN_CLEAN_RUNS)
-        at_hand = (
-            each
-            for each in candidates
-            if self._locate_scenario(each.run).is_file() or (self._results_folder / each.run).is_dir()
-        )
-        return sorted(at_hand, key=lambda each: each.rank)
+        return sorted((each for each in candidates if self._find_source(each.run)), key=lambda each: each.rank)
+
+    def _find_source(self, run: str) -> Path | None:
+        """Returns what a replay needs, if it is still there."""
+        path, folder = self._locate_scenario(run), self._results_folder / run
+        if path.is_file():
+            return path
+        return folder if (folder / "schedule.json").is_file() else None
 
     def _list_candidates(self, period: Period) -> Iterator[_Candidate]:
         groups = (each.group for each in reversed(period.sightings) if each.group and each.group.run)
@@ -142,8 +150,7 @@ class RecheckPlanner:
     def _make_cell(self, failure: FailureState, candidate: _Candidate) -> Cell | None:
         path, tonight = self._locate_scenario(candidate.run), candidate.cell.plan
         try:
-            source = path if path.is_file() else self._results_folder / candidate.run
-            scenario = load_run_or_scenario_to_replay(Path(), str(source)).scenario
+            scenario = load_run_or_scenario_to_replay(Path(), str(self._find_source(candidate.run))).scenario
             plan = replace(
                 scenario.plan, system=tonight.system, build=tonight.build, other_build=tonight.other_build, out=""
             )
@@ -163,11 +170,9 @@ def is_recheck_settled(results: CampaignResults, cell_index: int) -> bool:
     """Returns whether further runs would add little tonight."""
     recheck, tally = results.cells[cell_index].recheck, results.tallies[cell_index]
     assert recheck
-    failed = max(tally.failures[signature] for signature in recheck.signatures)
-    unjudged = count_unjudged(tally.classes)
-    judged = tally.run_count - unjudged
+    failed, judged = tally.count_failed(recheck.signatures), tally.judged_count
     has_answer = failed >= recheck.failures or judged - failed >= recheck.clean_runs
-    return has_answer or unjudged >= judged + MAX_RUNS_WITHOUT_VERDICT
+    return has_answer or tally.run_count - judged >= judged + MAX_RUNS_WITHOUT_VERDICT
 
 
 def _can_recheck(cell: Cell) -> bool:

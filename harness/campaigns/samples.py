@@ -57,7 +57,11 @@ def _pair_samples_with_cells(results: CampaignResults) -> Iterator[tuple[Sample,
         cells_by_setup.setdefault(_name_setup(plan, peers), []).append(index)
     for setup, indexes in cells_by_setup.items():
         tallies = [results.tallies[index] for index in indexes]
-        if runs := sum((tally.judged_runs for tally in tallies), Counter[JudgedRun]()):
+        runs: Counter[JudgedRun] = Counter()
+        for row, count in (each for tally in tallies for each in tally.list_runs()):
+            if row.classification.is_judged:
+                runs[JudgedRun(row.conditions, row.avoided, row.failures, row.suspects)] += count
+        if runs:
             seconds = round(sum(tally.load_seconds for tally in tallies) / runs.total())
             yield Sample(results.targets[indexes[0]], setup, max(1, seconds), [*runs.items()]), indexes
 

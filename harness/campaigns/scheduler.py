@@ -4,8 +4,8 @@ First the configurations take turns until each has its minimum number of runs, s
 still tried each of them. Regressions begin each turn, and all their runs are their minimum.
 
 A time budget is then divided according to the weights; without one, the turns go on. A configuration also stops if it
-has used up a time limit of its own, or if its build does not start. Rechecks share a time of their own, after all
-other runs.
+has used up a time limit of its own, or if its build does not start. Rechecks share a time of their own, in which no
+other run starts.
 """
 
 from __future__ import annotations

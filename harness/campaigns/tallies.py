@@ -1,4 +1,4 @@
-"""Counts the outcomes of a campaign's runs for each configuration, and groups failures by their likely cause.
+"""Enters a campaign's runs into its table (`night_table.py`), and groups their failures by their likely cause.
 
 A "cell" is one configuration in the campaign's test matrix. A failure's "signature" is a short label for its symptom,
 such as `stale-read/follower`.
@@ -7,10 +7,9 @@ such as `stale-read/follower`.
 from __future__ import annotations
 
 import shlex
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 import numpy as np
@@ -19,11 +18,10 @@ from scipy.cluster.hierarchy import fcluster, linkage
 from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
-from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.rates import JudgedRun
+from splitbrain.harness.campaigns.night_table import CellTally, RunRow
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
@@ -40,7 +38,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.causes.experiment import Experiment, OtherViolation
 from splitbrain.harness.reports.overview.summary import REPLAY_BUDGET
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.classification import RunCounts, classify_run, judge_failure
+from splitbrain.harness.runner.classification import Classification, classify_run, judge_failure
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.search.allowed_faults import should_track_faults_across_runs
 from splitbrain.harness.util.build_blame import BuildBlame, BuildStage
@@ -48,8 +46,6 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
-# The maximum number of distinct error messages to keep, per configuration, from runs that ended without a verdict.
-MAX_NO_RESULT_REASONS = 20
 # How different two failures may look and still be attributed to the same bug. Each failure is described by a vector
 # that counts its symptoms over repeated simulations. This limit applies to the cosine distance between the vectors: 0
 # means the same mix of symptoms, and 1 means no symptom in common. `benchmarks/triage.py` measures how well the limit
@@ -57,8 +53,6 @@ MAX_NO_RESULT_REASONS = 20
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
 MAX_FAILED_STARTS = 3
-
-RunId = int | str  # within a cell: the seed, or the folder's name for a run of an experiment
 
 
 class FailureExample(msgspec.Struct, frozen=True):
@@ -101,7 +95,7 @@ class FailureBucket(msgspec.Struct):
     signature: str
     cell: int
     example: FailureExample  # the best one among the sightings with the worst status
-    run_ids: set[RunId] = set()
+    tally: CellTally = msgspec.field(default_factory=CellTally)  # of its cell
     # How often each symptom, such as `stale-read/follower`, appeared when failing runs were simulated again with
     # different timing. One bug can cause several symptoms. So failures with a similar mix of symptoms are attributed to
     # the same bug.
@@ -113,7 +107,7 @@ class FailureBucket(msgspec.Struct):
 
     @property
     def runs(self) -> int:
-        return len(self.run_ids)
+        return self.tally.count_failed([self.signature])
 
     def add_sighting(self, sighting: TargetSighting, example: FailureExample) -> None:
         if sighting not in self.examples or example.rank < self.examples[sighting].rank:
@@ -129,7 +123,10 @@ class FailureBucket(msgspec.Struct):
 
 def _count_runs(buckets: Iterable[FailureBucket]) -> int:
     """A run with several signatures is in several buckets."""
-    return len({(bucket.cell, run_id) for bucket in buckets for run_id in bucket.run_ids})
+    signatures: dict[CellTally, set[str]] = {}
+    for bucket in buckets:
+        signatures.setdefault(bucket.tally, set()).add(bucket.signature)
+    return sum(tally.count_failed(own) for tally, own in signatures.items())
 
 
 class FailureGroup(msgspec.Struct):
@@ -208,37 +205,24 @@ class FailureGroup(msgspec.Struct):
         )
 
 
-class CellTally(msgspec.Struct):
-    """The totals over all runs of one campaign configuration."""
+class FailedStarts(msgspec.Struct):
+    """What a cell's runs have shown about whether its build works."""
 
-    outcomes: Counter[str] = msgspec.field(default_factory=Counter)
-    classes: RunCounts = msgspec.field(default_factory=Counter)
-    ok_operations: int = 0
-    wall_seconds: float = 0.0
-    load_seconds: float = 0.0  # of the judged runs
-    simulated_seconds: float = 0.0
-    # The number of failing runs for each failure signature.
-    failures: Counter[str] = msgspec.field(default_factory=Counter)
-    retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
-    # The number of runs with neither a verdict nor a failure, by error message.
-    no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
-    judged_runs: Counter[JudgedRun] = msgspec.field(default_factory=Counter)
     has_started: bool = False  # whether the clients of any run have sent something
-    failed_starts: int = 0
-    start_error: str = ""  # of the first of those
-    start_blame: BuildBlame = BuildBlame(BuildStage.START)
+    count: int = 0
+    error: str = ""  # of the first one
+    blame: BuildBlame = BuildBlame(BuildStage.START)
 
-    @property
-    def run_count(self) -> int:
-        return sum(self.outcomes.values())
-
-
-class RunVerdict(NamedTuple):
-    is_judged: bool
-    signatures: tuple[str, ...]  # of its failures, with the store's prefix
-    avoided: ConditionSet = ConditionSet()
-    is_cut_short: bool = False
-    crash_points: tuple[str, ...] = ()
+    def add_run(self, record: RunResult) -> None:
+        if _has_started(record):
+            self.has_started = True
+            return
+        # Trouble of the machine may pass, and is no commit's fault.
+        blame = next((finding.build_blame for finding in record.findings if finding.build_blame), None)
+        if blame or any(finding.is_failure for finding in record.findings):
+            self.count += MAX_FAILED_STARTS if blame and blame.stage is BuildStage.MAKE else 1
+            if not self.error:
+                self.error, self.blame = record.reasons[0], blame or self.blame
 
 
 class CampaignResults:
@@ -249,13 +233,12 @@ class CampaignResults:
         self.targets: list[Target] = []
         self.folder = folder
         self.tallies: list[CellTally] = []
+        self.starts: list[FailedStarts] = []
         # The failures, by the index of their campaign configuration and by their failure signature.
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
         # Symptoms wait here, unless a fixed entry makes failures of them.
-        self.symptoms: dict[tuple[int, TargetSighting], FailureBucket] = {}
+        self.symptoms: dict[tuple[int, TargetSighting], FailureExample] = {}
         self.renamed_signatures: set[tuple[str, str]] = set()  # see `add_current_signatures`
-        # By cell, and by the identity that the runs have recorded. A build can change during a night.
-        self.verdicts: dict[tuple[int, BuildIdentity], Counter[RunVerdict]] = {}
         self.rerun_folders: dict[tuple[int, int], str] = {}  # their names, by cell and seed
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = []
@@ -270,6 +253,7 @@ class CampaignResults:
         # Shrinking may have taken nodes from a scenario.
         self.targets += [replace(Target.of(c.plan), nodes=0) if c.scenario else Target.of(c.plan) for c in cells]
         self.tallies += [CellTally() for _ in cells]
+        self.starts += [FailedStarts() for _ in cells]
         self.records_by_cell += [[] for _ in cells]
 
     @property
@@ -308,77 +292,56 @@ class CampaignResults:
             if finding.aliases and (alias := identify(finding).varying_alias):
                 prefix = self.targets[result.cell].prefix
                 self.renamed_signatures.add((prefix + alias, prefix + compute_finding_signature(finding)))
-        tally = self.tallies[result.cell]
-        tally.retries += result.tries - 1
-        tally.wall_seconds += result.record.wall_seconds
-        identity = result.record.identify_tested_build(self.cells[result.cell].plan)
-        verdicts = self.verdicts.setdefault((result.cell, identity), Counter())
-        seen = result.record.observation or Observation("", ConditionSet())
-        self._count_start(tally, result)
-        for row in result.rows:
-            signatures = tuple(self.targets[result.cell].prefix + name for name in row.signatures)
-            is_cut_short = not seen.is_complete or _was_stopped(row, self.cells[result.cell].plan.seconds)
-            is_judged = row.classification.is_judged
-            verdicts[RunVerdict(is_judged, signatures, seen.avoided, is_cut_short, seen.crash_points)] += 1
-            tally.outcomes[row.outcome] += 1
-            tally.classes[row.classification] += 1
-            tally.ok_operations += row.operations[0]
-            tally.simulated_seconds += row.simulated_seconds
-            for signature, reason in row.reasons_by_signature.items():
-                self._add_failure(result, row, signature, reason)
-            for signature, reason in row.symptoms.items():
-                self._add_symptom(result, row, signature, reason)
-            if is_judged:
-                tally.judged_runs[self._make_judged_run(result, row)] += 1
-                tally.load_seconds += result.record.load_seconds or self.cells[result.cell].plan.seconds
-                continue
-            if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
-                tally.no_result_reasons[row.reasons[0]] += 1
+        self.starts[result.cell].add_run(result.record)
+        self._add_rows(result)
 
-    def _count_start(self, tally: CellTally, result: JobResult) -> None:
-        record = result.record
-        if _has_started(record):
-            tally.has_started = True
-            return
-        # Trouble of the machine may pass, and is no commit's fault.
-        blame = next((finding.build_blame for finding in record.findings if finding.build_blame), None)
-        if blame or any(finding.is_failure for finding in record.findings):
-            tally.failed_starts += MAX_FAILED_STARTS if blame and blame.stage is BuildStage.MAKE else 1
-            if not tally.start_error:
-                tally.start_error, tally.start_blame = record.reasons[0], blame or tally.start_blame
+    def _add_rows(self, result: JobResult) -> None:
+        tally, plan, record = self.tallies[result.cell], self.cells[result.cell].plan, result.record
+        tally.retries += result.tries - 1
+        tally.wall_seconds += record.wall_seconds
+        build, seen = record.identify_tested_build(plan), record.observation or Observation("", ConditionSet())
+        suspects = {each.failure.signature: each.suspects.faults for each in seen.sightings}
+        rows: Counter[RunRow] = Counter()
+        for seed in result.rows:
+            classification = seed.classification
+            tally.ok_operations += seed.operations[0]
+            tally.simulated_seconds += seed.simulated_seconds
+            if classification.is_judged:
+                tally.load_seconds += record.load_seconds or plan.seconds
+            row = RunRow(
+                classification,
+                build,
+                tuple(self._add_failure(result, seed, *each) for each in seed.reasons_by_signature.items()),
+                tuple(self._add_symptom(result, seed, *each) for each in seed.symptoms.items()),
+                tuple(suspects.get(name, ()) for name in seed.signatures) if record.observation else (),
+                seen.conditions,
+                seen.avoided,
+                seen.crash_points,
+                is_cut_short=not seen.is_complete or _was_stopped(seed, plan.seconds),
+                no_result_reason=None if classification.is_judged else seed.reasons[0],
+            )
+            rows[row] += 1
+        for row, count in rows.items():
+            tally.add_row(row, count)
 
     def is_build_broken(self, cell_index: int) -> bool:
         """A recheck may replay a run whose very failure is that the nodes do not start."""
-        tally = self.tallies[cell_index]
-        return not (tally.has_started or self.cells[cell_index].recheck) and tally.failed_starts >= MAX_FAILED_STARTS
+        starts = self.starts[cell_index]
+        return not (starts.has_started or self.cells[cell_index].recheck) and starts.count >= MAX_FAILED_STARTS
 
-    def _make_judged_run(self, result: JobResult, row: SeedResult) -> JudgedRun:
-        sightings = tuple(self._find_sighting(result, row, signature) for signature in row.signatures)
-        seen = result.record.observation
-        if seen is None:
-            return JudgedRun(sightings=sightings)
-        by_signature = {each.failure.signature: each.suspects.faults for each in seen.sightings}
-        suspects = tuple(by_signature.get(signature, ()) for signature in row.signatures)
-        return JudgedRun(seen.conditions, seen.avoided, sightings, suspects)
-
-    def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
-        """Counts one failure of a run, under the run's configuration and the failure's signature.
-
-        A run with several different failures is counted once for each of them.
-        """
+    def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> TargetSighting:
         sighting = self._find_sighting(result, row, plain_signature)
-        bucket = self._count_sighting(sighting, self._make_example(result, row, plain_signature, reason), row.seed)
+        bucket = self._add_example(sighting, self._make_example(result, row, plain_signature, reason))
         # Collect the symptom counts that are later used to group failures by cause. If this failure was simulated again
         # with different timing, add the symptoms of all those simulations. Otherwise add just this run's symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {bucket.signature: 1}))
+        return sighting
 
-    def _add_symptom(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
+    def _add_symptom(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> TargetSighting:
         sighting = self._find_sighting(result, row, plain_signature)
-        key = result.cell, sighting
-        if key not in self.symptoms:
-            example = self._make_example(result, row, plain_signature, reason)
-            self.symptoms[key] = FailureBucket(sighting.failure.signature, result.cell, example)
-        self.symptoms[key].run_ids.add(row.seed)
+        if (result.cell, sighting) not in self.symptoms:
+            self.symptoms[result.cell, sighting] = self._make_example(result, row, plain_signature, reason)
+        return sighting
 
     def _find_sighting(self, result: JobResult, row: SeedResult, plain_signature: str) -> TargetSighting:
         findings = (*result.record.findings, *result.record.symptoms)
@@ -386,26 +349,29 @@ class CampaignResults:
             plain_signature, result.record.observation, findings, is_unexplained=plain_signature in row.unexplained
         )
 
-    def _count_sighting(self, sighting: TargetSighting, example: FailureExample, *run_ids: RunId) -> FailureBucket:
-        signature = sighting.failure.signature
-        bucket = self.buckets.setdefault((example.cell, signature), FailureBucket(signature, example.cell, example))
-        bucket.run_ids.update(run_ids)
-        self.tallies[example.cell].failures[signature] = bucket.runs
-        bucket.add_sighting(sighting, example)
-        return bucket
+    def _add_example(self, sighting: TargetSighting, example: FailureExample) -> FailureBucket:
+        key = cell_index, signature = example.cell, sighting.failure.signature
+        if key not in self.buckets:
+            self.buckets[key] = FailureBucket(signature, cell_index, example, self.tallies[cell_index])
+        self.buckets[key].add_sighting(sighting, example)
+        return self.buckets[key]
 
     def apply_marks(self, known: Sequence[KnownFailure]) -> None:
         """Gives each bucket its status and its example."""
         for cell_index, sighting in list(self.symptoms):
             if sighting.judge(known) == GroupStatus.BACK:
-                symptom = self.symptoms.pop((cell_index, sighting))
-                self._count_sighting(sighting, symptom.example, *symptom.run_ids)
+                self.tallies[cell_index].count_as_failure(sighting)
+                self._add_example(sighting, self.symptoms.pop((cell_index, sighting)))
         for bucket in self.buckets.values():
             bucket.apply_marks(known)
 
+    @property
+    def symptom_signatures(self) -> list[str]:
+        return sorted({sighting.failure.signature for _, sighting in self.symptoms})
+
     def judge_failures(self, cell_index: int) -> list[Outcome]:
         """Returns the outcomes of a cell's failures that the marks, as last applied, do not cover."""
-        buckets = (self.buckets[cell_index, signature] for signature in self.tallies[cell_index].failures)
+        buckets = (bucket for bucket in self.buckets.values() if bucket.cell == cell_index)
         return [
             judge_failure(is_unexplained=each.is_unexplained) for each in buckets if each.status != GroupStatus.KNOWN
         ]
@@ -444,8 +410,10 @@ class CampaignResults:
 
     def add_experiment(self, subject: FailureExample, experiment: Experiment) -> None:
         """Adds what the experiment on `subject` has met. Its runs count only for a failure that the cell lacks."""
+        failures: defaultdict[str, list[TargetSighting]] = defaultdict(list)  # by the name of the run
+        symptoms: defaultdict[str, list[TargetSighting]] = defaultdict(list)
         for other in experiment.other_violations:
-            self._add_other_violation(subject, other)
+            failures[Path(other.run).name] += self._add_other_violation(subject, other)
         for run, seen in ((trial.run, each) for trial in experiment.observations for each in trial.sightings):
             sighting = self.targets[subject.cell].make_sighting(
                 seen.failure.signature, seen.failure.conditions, [seen.failure]
@@ -455,12 +423,17 @@ class CampaignResults:
             reason = f"{signature} (in the experiment on this run)"
             example = replace(subject, reason=reason, is_primary=False, is_from_experiment=True)
             if seen.is_symptom:
-                bucket = FailureBucket(signature, subject.cell, example)
-                self.symptoms.setdefault((subject.cell, sighting), bucket).run_ids.add(run)
+                self.symptoms.setdefault((subject.cell, sighting), example)
+                symptoms[run].append(sighting)
             elif (subject.cell, signature) in self.buckets:
-                self._count_sighting(sighting, example)
+                self._add_example(sighting, example)
+        failed = RunRow(Classification.of(Outcome.VIOLATION), is_from_experiment=True)
+        for run in failures | symptoms:
+            row = failed._replace(failures=tuple(failures[run]), symptoms=tuple(symptoms[run]))
+            self.tallies[subject.cell].add_row(row)
 
-    def _add_other_violation(self, subject: FailureExample, other: OtherViolation) -> None:
+    def _add_other_violation(self, subject: FailureExample, other: OtherViolation) -> list[TargetSighting]:
+        """Returns its sighting if the cell has lacked that failure."""
         # The campaign's folder may have been moved since the experiment.
         folder = Path(subject.run, OTHER_VIOLATIONS_FOLDER, Path(other.run).name)
         example = replace(
@@ -476,10 +449,9 @@ class CampaignResults:
             is_from_experiment=True,
         )
         sighting = self.targets[subject.cell].make_sighting(other.signature, other.conditions, [other.finding])
-        if (subject.cell, sighting.failure.signature) in self.buckets:
-            self._count_sighting(sighting, example)
-        else:
-            self._count_sighting(sighting, example, folder.name).is_from_experiment = True
+        is_new = (subject.cell, sighting.failure.signature) not in self.buckets
+        self._add_example(sighting, example).is_from_experiment |= is_new
+        return [sighting] if is_new else []
 
     def _attach_rerun_folder(self, rerun: JobResult) -> None:
         """Links the recorded failures of a seed to the results folder that a rerun of that seed has written.
@@ -500,8 +472,8 @@ class CampaignResults:
             sighting = self._find_sighting(rerun, row, plain_signature)
             example = self._make_example(rerun, row, plain_signature, reason)
             if plain_signature in row.symptoms:
-                if (symptom := self.symptoms.get((rerun.cell, sighting))) and not symptom.example.run:
-                    symptom.example = example
+                if (symptom := self.symptoms.get((rerun.cell, sighting))) and not symptom.run:
+                    self.symptoms[rerun.cell, sighting] = example
             elif bucket := self.buckets.get((rerun.cell, sighting.failure.signature)):
                 bucket.add_sighting(sighting, example)
 
@@ -528,7 +500,7 @@ class CampaignResults:
         there are no others.
         """
         buckets = [bucket for bucket in group.buckets if not self.cells[bucket.cell].recheck] or group.buckets
-        total_runs = sum(self.tallies[index].judged_runs.total() for index in {bucket.cell for bucket in buckets})
+        total_runs = sum(self.tallies[index].judged_count for index in {bucket.cell for bucket in buckets})
         failed_runs = _count_runs(bucket for bucket in buckets if not bucket.is_from_experiment)
         # A symptom that is back also counts in the runs of experiments, which the total lacks.
         return wilson_interval(min(failed_runs, total_runs), total_runs)

@@ -94,16 +94,16 @@ def format_non_default_settings_as_suffix(plan: Plan) -> str:
 
     Returns "" if there are none.
     """
-    defaults = Plan()
-    description = ""
+    return "".join(f", {setting}" for setting in list_non_default_settings(plan))
+
+
+def list_non_default_settings(plan: Plan) -> list[str]:
+    defaults, settings = Plan(), []
     for field in RunSpec.__struct_fields__:
-        value = getattr(plan, field)
-        if field in FIELDS_OMITTED_FROM_DESCRIPTION or value == getattr(defaults, field):
-            continue
-        description += f", {field.replace('_', ' ')}"
-        if value is not True:
-            description += f" {_format_option_value(value)}"
-    return description
+        value, name = getattr(plan, field), field.replace("_", " ")
+        if field not in FIELDS_OMITTED_FROM_DESCRIPTION and value != getattr(defaults, field):
+            settings.append(name if value is True else f"{name} {_format_option_value(value)}")
+    return settings
 
 
 def _find_option_value(plan: Plan, field: str) -> str | None:

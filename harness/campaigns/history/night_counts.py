@@ -18,12 +18,14 @@ from splitbrain.harness.campaigns.history.records import (
     CombinationRuns,
     ComparedBuilds,
     HamperedRuns,
+    identify_combinations,
     name_combinations,
 )
-from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.matrix import Cell, Combination
+from splitbrain.harness.campaigns.night_table import RunRow
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.sightings import Target
-from splitbrain.harness.campaigns.tallies import CampaignResults, RunVerdict
+from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.stats import Estimate
@@ -38,10 +40,9 @@ class NightBuilds:
             metadata.revision, dirty=metadata.dirty, release=metadata.splitbrain_version
         )
         self._recorded: dict[tuple[str, str], set[BuildIdentity]] = {}
-        for cell_index, identity in results.verdicts:
-            if identity:
-                plan = self._cells[cell_index].plan
-                self._recorded.setdefault((plan.builds_name, plan.cluster), set()).add(identity)
+        for cell, tally in zip(self._cells, results.tallies, strict=True):
+            own = self._recorded.setdefault((cell.plan.builds_name, cell.plan.cluster), set())
+            own.update(row.build for row, _ in tally.list_runs() if row.build)
 
     def identify(self, cell_index: int, recorded: BuildIdentity) -> BuildIdentity:
         plan = self._cells[cell_index].plan
@@ -54,28 +55,30 @@ class NightBuilds:
 
 def count_combinations(metadata: CampaignMetadata, results: CampaignResults) -> list[CombinationRuns]:
     """Returns them in the order of their cells. A combination without a run is left out."""
-    builds, names = NightBuilds(metadata, results), name_combinations(metadata.cells)
-    totals: dict[tuple[str, str, BuildIdentity], Counter[RunVerdict]] = {}
-    scenarios = {name: cell for name, cell in zip(names, metadata.cells, strict=True) if cell.scenario}
-    for (cell_index, recorded), verdicts in sorted(results.verdicts.items(), key=lambda item: item[0][0]):
-        key = names[cell_index], metadata.cells[cell_index].plan.builds_name, builds.identify(cell_index, recorded)
-        totals.setdefault(key, Counter()).update(verdicts)
-    return [_count_verdicts(*key, verdicts, scenarios.get(key[0])) for key, verdicts in totals.items()]
+    builds, keys = NightBuilds(metadata, results), identify_combinations(metadata.cells)
+    totals: dict[tuple[Combination, str, BuildIdentity], Counter[RunRow]] = {}
+    scenarios = {key: cell for key, cell in zip(keys, metadata.cells, strict=True) if cell.scenario}
+    for index, (cell, tally) in enumerate(zip(metadata.cells, results.tallies, strict=True)):
+        for row, count in tally.list_runs():
+            place = keys[index], cell.plan.builds_name, builds.identify(index, row.build)
+            totals.setdefault(place, Counter())[row] += count
+    return [_count_rows(*place, rows, scenarios.get(place[0])) for place, rows in totals.items()]
 
 
-def _count_verdicts(
-    combination: str, build: str, identity: BuildIdentity, verdicts: Counter[RunVerdict], scenario_cell: Cell | None
+def _count_rows(
+    key: Combination, build: str, identity: BuildIdentity, rows: Counter[RunRow], scenario_cell: Cell | None
 ) -> CombinationRuns:
-    failures, hampered = Counter[tuple[str, ...]](), []
-    for verdict, count in verdicts.items():
-        if verdict.signatures:
-            failures[verdict.signatures] += count
-        if verdict.is_judged and (verdict.avoided or verdict.is_cut_short or verdict.crash_points):
-            hampered.append(
-                HamperedRuns(verdict.signatures, verdict.avoided, verdict.is_cut_short, count, verdict.crash_points)
-            )
-    judged = sum(count for verdict, count in verdicts.items() if verdict.is_judged)
-    runs = CombinationRuns(combination, build, identity, verdicts.total(), judged, failures.most_common(), hampered)
+    failures, gaps = Counter[tuple[str, ...]](), Counter[HamperedRuns]()
+    judged = {row: count for row, count in rows.items() if row.classification.is_judged}
+    for row, count in judged.items():
+        if row.failures:
+            failures[row.signatures] += count
+        if row.avoided or row.is_cut_short or row.crash_points:
+            gaps[HamperedRuns(row.signatures, row.avoided, row.is_cut_short, 0, row.crash_points)] += count
+    hampered = [replace(each, count=count) for each, count in gaps.items()]
+    runs = CombinationRuns(
+        key.label, build, identity, rows.total(), sum(judged.values()), failures.most_common(), hampered, key=key
+    )
     if scenario_cell and scenario_cell.recheck:
         return replace(runs, recheck=scenario_cell.recheck)
     if scenario_cell and (kept := _read_kept_failure(scenario_cell.scenario)).signature:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from splitbrain.harness.adapters.build_identity import BuildIdentity
 from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.history.commits import CommitRange
-from splitbrain.harness.campaigns.matrix import Cell, Recheck, format_campaign_configuration_label
+from splitbrain.harness.campaigns.matrix import Cell, Combination, Recheck
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
@@ -55,6 +55,7 @@ class CombinationRuns(msgspec.Struct, frozen=True, dict=True):
     reproduces: str = ""  # the signature that its scenario was kept for
     recurrence: tuple[int, int] = (0, 0)  # how often that scenario had failed by then, and how often it had run
     recheck: Recheck | None = None
+    key: Combination | None = None  # of which `combination` is the label; releases up to 1.4 stored only that
 
     @property
     def failed(self) -> int:
@@ -141,20 +142,20 @@ def covers_signature(signature: str, other: str) -> bool:
     return match_failure(Failure(signature), Failure(other)) is Match.SAME
 
 
-def name_combinations(cells: Sequence[Cell]) -> list[str]:
+def identify_combinations(cells: Sequence[Cell]) -> list[Combination]:
     """Returns the combination of each cell.
 
     A commit or an image, such as `image:nightly-0102`, is left out, unless it tells two builds of the store apart.
     """
-    names = []
+    keys = []
     for cell in cells:
         plan = replace(cell.plan, options=omit_secret_settings(cell.plan.options), block=Plan().block)
         peers = {each.plan.tested_build for each in cells if each.plan.system == plan.system and not each.regression}
         if plan.tested_build.startswith(("git:", "image:")) and peers == {plan.tested_build}:
             plan = plan.replace_tested_build(DEFAULT_BUILD)
-        if cell.regression:
-            names.append(replace(cell, plan=plan).label)
-        else:
-            label = format_campaign_configuration_label(plan)
-            names.append(f"the scenario {cell.scenario} ({label})" if cell.scenario else label)
-    return names
+        keys.append(replace(cell, plan=plan).combination)
+    return keys
+
+
+def name_combinations(cells: Sequence[Cell]) -> list[str]:
+    return [key.label for key in identify_combinations(cells)]

@@ -170,9 +170,10 @@ class FailureState(NamedTuple):
         others = {each.combination for each in self.life.nights[-1].combinations if not each.recheck} - own
         if not own or not others:
             return count_failed(tonight)
-        if len(own) == 1:
-            parts = tonight[0].combination.split(", ")
-            lacking = [set(parts).difference(other.split(", ")) for other in others]
+        keys = {each.combination: each.key for each in self.life.nights[-1].combinations if each.key}
+        if len(own) == 1 and keys:
+            parts = keys[min(own)].parts
+            lacking = [set(parts).difference(keys[other].parts) for other in others]
             scope = ", ".join(part for part in parts if any(part in each for each in lacking))
             if all(lacking) and len(scope) <= MAX_SCOPE_LENGTH:
                 return f"{count_failed(tonight)} ({scope})"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -37,7 +36,7 @@ def sketch_night(
         results.run_count,
         [judge_group(_sketch_group(results, group), known, samples) for group in groups],
         results.folder.name,
-        symptoms=sorted({bucket.signature for bucket in results.symptoms.values()}),
+        symptoms=results.symptom_signatures,
         combinations=count_combinations(metadata, results),
         commit_ranges=list(commit_ranges),
     )
@@ -54,7 +53,7 @@ def derive_lives_until(
 def _sketch_group(results: CampaignResults, group: FailureGroup) -> GroupSummary:
     example, names = group.best_bucket.example, name_combinations(results.cells)
     signature, *other_signatures = group.signatures
-    counts = _count_sightings(results, group, names)
+    counts = _count_sightings(group, names)
     scenarios = (cell.scenario for bucket in group.buckets if not (cell := results.cells[bucket.cell]).recheck)
     return GroupSummary(
         id=group.id,
@@ -85,14 +84,10 @@ def _sketch_group(results: CampaignResults, group: FailureGroup) -> GroupSummary
     )
 
 
-def _count_sightings(
-    results: CampaignResults, group: FailureGroup, names: Sequence[str]
-) -> dict[TargetSighting, dict[str, int]]:
+def _count_sightings(group: FailureGroup, names: Sequence[str]) -> dict[TargetSighting, dict[str, int]]:
     counts: dict[TargetSighting, dict[str, int]] = {}
     for bucket in group.buckets:
-        in_cell: Counter[TargetSighting] = Counter()
-        for run, count in results.tallies[bucket.cell].judged_runs.items():
-            in_cell.update(dict.fromkeys(run.sightings, count))
+        in_cell = bucket.tally.count_sightings()
         for sighting in bucket.examples:
             own = counts.setdefault(sighting, {})
             own[names[bucket.cell]] = own.get(names[bucket.cell], 0) + in_cell[sighting]

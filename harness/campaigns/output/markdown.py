@@ -15,11 +15,11 @@ from splitbrain.harness.campaigns.fault_coverage import (
 )
 from splitbrain.harness.campaigns.history.states import FailureState
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
+from splitbrain.harness.campaigns.night_table import CellTally
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
 from splitbrain.harness.campaigns.output.overview import NightOverview
 from splitbrain.harness.campaigns.sightings import GroupStatus
-from splitbrain.harness.campaigns.tallies import CellTally
 from splitbrain.harness.config.rerun_command import format_non_default_settings_as_suffix
 from splitbrain.harness.diagnosis.failure import name_failure
 from splitbrain.harness.outcome import Outcome
@@ -153,7 +153,8 @@ def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str,
     merged: dict[tuple[str, ...], CellTally] = {}
     for columns, tally in zip(format_configuration_table_rows(report), report.results.tallies, strict=True):
         total = merged.setdefault(columns, CellTally())
-        total.outcomes.update(tally.outcomes)
+        for row, count in tally.list_runs():
+            total.add_row(row, count)
         total.ok_operations += tally.ok_operations
         total.wall_seconds += tally.wall_seconds
     return merged

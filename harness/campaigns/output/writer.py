@@ -78,7 +78,7 @@ def _summarize_night(report: CampaignReport, groups: list[GroupSummary], night: 
         first_no_result_reason=next((reason for tally in tallies for reason in tally.no_result_reasons), ""),
         failed_comparisons=report.failed_comparisons,
         excused_crashes=report.excused_crashes,
-        symptoms=sorted({bucket.signature for bucket in report.results.symptoms.values()}),
+        symptoms=report.results.symptom_signatures,
         new_symptoms=list_new_symptoms(report),
         not_run=report.not_run,
         outcome=report.outcome,

@@ -18,6 +18,7 @@ from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import write_known_failures
+from splitbrain.harness.campaigns.night_table import CellTally
 from splitbrain.harness.campaigns.progress_journal import read_journal
 from splitbrain.harness.campaigns.recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
@@ -77,7 +78,7 @@ def test_killed_campaign_resumes_with_the_remaining_runs_and_keeps_its_violation
 
 def test_configuration_without_a_run_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = run_fake_campaign(tmp_path, FakeRunner())
-    report.results.tallies[1].outcomes.clear()
+    report.results.tallies[1] = CellTally()
     _print_campaign_summary(report, [], [], report.outcome)
     (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("not run")]
     assert "bug:no-dedup" in line

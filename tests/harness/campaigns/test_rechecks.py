@@ -65,6 +65,7 @@ def play(tmp_path, monkeypatch):
             finding = (rechecks if is_recheck else runs)(next(numbers[is_recheck]))
             record = FakeRunner(lambda _: finding)(plan, progress, argv)
             Path(record.run, "scenario.json").write_bytes(encode_scenario(generate_scenario(plan)))
+            Path(record.run, "schedule.json").write_text("[]")
             observation = Observation(Path(record.run).name, ConditionSet())
             return replace(record, build_identity=BuildIdentity(commit=commit), observation=observation)
 
@@ -167,6 +168,11 @@ def test_only_the_failures_of_rechecks_change_the_outcome(play, finding, outcome
 def test_rechecks_get_at_most_a_third_and_only_for_a_failure(play, runs, counts):
     night = play(COMMIT_A, runs, matrix=Matrix(seeds="fresh"), time="5m")
     assert [tally.run_count for tally in night.results.tallies] == counts
+
+
+def test_other_runs_get_the_time_that_rechecks_leave(play):
+    night = play(COMMIT_A, first_run, lambda _: STALE_FOLLOWER_READ, matrix=Matrix(seeds="fresh"))
+    assert [tally.run_count for tally in night.results.tallies] == [34, 5]
 
 
 @pytest.mark.parametrize("fields", [{"time": ""}, {"runs": 8}, {"stop_after": 1}])

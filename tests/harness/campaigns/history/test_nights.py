@@ -3,7 +3,6 @@
 import json
 import re
 import shutil
-from collections import Counter
 
 import pandas as pd
 import pyarrow.parquet as pq
@@ -20,12 +19,14 @@ from splitbrain.harness.campaigns.history.nights import read_earlier_nights, rea
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.history.seed_table import OPTIONAL_COLUMNS
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.campaigns.night_table import RunRow
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata, write_campaign_metadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.classification import Classification
 from splitbrain.runs import runs
 from tests.support.harness.fake_campaign import (
     INFRASTRUCTURE_PROBLEM,
@@ -145,7 +146,8 @@ def test_build_that_changes_during_a_night_is_counted_apart(tmp_path):
 def test_run_without_an_identity_gets_that_of_the_others_only_if_they_agree(tmp_path, versions, label):
     cells = (Cell(Plan(system="etcd"), 3),)
     results = CampaignResults(cells, tmp_path)
-    results.verdicts = {(0, BuildIdentity(version=version)): Counter() for version in versions}
+    for version in versions:
+        results.tallies[0].add_row(RunRow(Classification.of(Outcome.PASS), BuildIdentity(version=version)))
     builds = NightBuilds(CampaignMetadata(2, "x", "", "", "", cells, 3, revision=COMMIT_A), results)
     assert builds.identify(0, BuildIdentity()).label == label
 

@@ -17,6 +17,7 @@ from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, HamperedRuns
 from splitbrain.harness.campaigns.history.states import State, list_failures
 from splitbrain.harness.campaigns.history.trends import trace_failure_rate, trace_speed
+from splitbrain.harness.campaigns.matrix import Combination
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
@@ -31,7 +32,8 @@ POWER = ConditionSet(faults=("power",))
 def make_night(commit, failed=0, runs=50, combination="sim", began="2027-01-03 02:00:00", status="new", **fields):
     identity = BuildIdentity(commit=commit.rstrip("+"), dirty=commit.endswith("+"))
     failures = [((STALE,), failed)] * bool(failed)
-    counts = CombinationRuns(combination, "current", identity, runs, runs, failures, **{"hampered": [], **fields})
+    key = Combination("current", "local", faults=(combination,))
+    counts = CombinationRuns(combination, "current", identity, runs, runs, failures, key=key, **fields)
     sightings = {
         "sightings": [Target("current").make_sighting(STALE, POWER)],
         "sighting_counts": [{combination: failed}],
