@@ -14,7 +14,7 @@ def list_logged_steps(log: RunLog) -> list[FaultStep]:
     faults = {}
     for fault in log.schedule:
         faults[fault.id] = RecordedFault(fault.id, fault.family, fault.kind, fault.kind)
-        if is_first_start_crash(fault):  # If the cluster did not start after it, only the schedule has its point.
+        if is_first_start_crash(fault):  # Up to release 1.4, only the schedule had its point if no load followed.
             faults[fault.id].resolved["parameters"] = fault.parameters
     for progress in log.faults.steps:
         if recorded := faults.get(progress.fault):

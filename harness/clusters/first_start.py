@@ -188,7 +188,7 @@ class FirstStartCrash(FirstStart):
         if self._crash is None or log.faults.steps:
             return
         self.add_to_schedule(log)
-        resolved = {"nodes": [self._node]}
+        resolved = {"nodes": [self._node], "parameters": encode_crashes_as_fault_parameters([self._crash])}
         evidence = {"point": self._crash.point}
         log.faults.steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
         log.faults.steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))

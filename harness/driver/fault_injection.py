@@ -29,7 +29,10 @@ from splitbrain.harness.faults.scheduling.triggers import (
     SchedulerAction,
     StartFault,
 )
-from splitbrain.harness.record.fault_history import describe_fault_with_actual_target, has_live_leader
+from splitbrain.harness.record.fault_history import (
+    encode_fault_step,
+    has_live_leader,
+)
 from splitbrain.harness.record.file_damage import describe_file_damage, is_file_damage_event
 from splitbrain.harness.search.follow_ups import is_inserted
 from splitbrain.harness.util.units import MILLISECOND
@@ -235,15 +238,4 @@ def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
     `step.at` must be the time since the start of the run.
     """
     loop.log.faults.steps.append(step)
-    fault = loop.log.fault_by_id(step.fault)
-    line = {
-        "fault": fault.id,
-        "family": fault.family,
-        "kind": fault.kind,
-        "says": describe_fault_with_actual_target(loop.log, fault),
-        "phase": step.phase,
-        "t": step.at,
-        "resolved": step.resolved,
-        "evidence": step.evidence,
-    }
-    loop.recording.append_line("faults.jsonl", line)
+    loop.recording.append_line("faults.jsonl", encode_fault_step(loop.log, step))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
+from typing import Any
 
 import msgspec
 
@@ -49,6 +50,21 @@ def is_node_killing_fault(fault: Fault) -> bool:
     """Returns whether a fault kills the processes of its target nodes."""
     fault_type = FAULT_TYPES[fault.family]
     return fault_type.kills_nodes and fault.kind not in fault_type.non_killing_kinds
+
+
+def encode_fault_step(log: RunLog, step: FaultProgress) -> dict[str, Any]:
+    """Returns its line in faults.jsonl."""
+    fault = log.fault_by_id(step.fault)
+    return {
+        "fault": fault.id,
+        "family": fault.family,
+        "kind": fault.kind,
+        "says": describe_fault_with_actual_target(log, fault),
+        "phase": step.phase,
+        "t": step.at,
+        "resolved": step.resolved,
+        "evidence": step.evidence,
+    }
 
 
 def describe_fault_with_actual_target(log: RunLog, fault: Fault) -> str:

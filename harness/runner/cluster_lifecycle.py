@@ -10,6 +10,7 @@ import copy
 import logging
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -36,10 +37,11 @@ from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import find_write_fault_ids, parse_fault_type_from_name
+from splitbrain.harness.record.fault_history import encode_fault_step
 from splitbrain.harness.record.overruns import OverrunError
 from splitbrain.harness.record.run_log import RunLog
 from splitbrain.harness.record.subjects import MIN_STALL_NS
-from splitbrain.harness.run_dir import RunFolder, is_disk_nearly_full
+from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, is_disk_nearly_full
 from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
 from splitbrain.harness.runner.control_start import judge_failed_first_start
 from splitbrain.harness.runner.external_session import ExternalSession, record_full_store
@@ -182,7 +184,7 @@ def run_scenario_on_cluster(
         if session is not None:
             _close_cluster(session, log)
         log.faults.crash_visits = first_start.crash_coverage.attempts
-        first_start.record_failed_opening(log)
+        _record_failed_opening(first_start, log, folder)
         if session is not None:
             session.record_state_after_shutdown()
         record_assertions(log, folder.path)
@@ -191,6 +193,15 @@ def run_scenario_on_cluster(
         inputs = SessionInputs(scenario, adapter, folder.path, log, progress, first_start, fault_types)
         judge_failed_first_start(inputs, open_session, failed_start)
     return crash_points
+
+
+def _record_failed_opening(first_start: FirstStart, log: RunLog, folder: RunFolder) -> None:
+    """The loop writes faults.jsonl, but none has run if the cluster did not come up after a crash."""
+    written = len(log.faults.steps)
+    first_start.record_failed_opening(log)
+    with suppress(OSError, ResultsWriteError):  # The run log has the steps too, and the verdict needs only that.
+        for step in log.faults.steps[written:]:
+            folder.append_json_line("faults.jsonl", encode_fault_step(log, step))
 
 
 def _record_shortages(log: RunLog, monitor: HostMonitor, session: ClusterSession | None, ended_ns: int) -> None:

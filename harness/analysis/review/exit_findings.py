@@ -28,7 +28,12 @@ from splitbrain.harness.analysis.review.node_exits import JudgedExit, NodeExits,
 from splitbrain.harness.diagnosis.excused_crashes import ExcusedCrash
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature
-from splitbrain.harness.faults.crashes.records import FIRST_START_FACTS, describe_crashes, is_first_start_crash
+from splitbrain.harness.faults.crashes.records import (
+    AFTER_FIRST_START_KILL,
+    FIRST_START_FACTS,
+    describe_crashes,
+    is_first_start_crash,
+)
 from splitbrain.harness.nodes.crash_kinds import CRASH_SIGNALS
 from splitbrain.harness.nodes.crashes.exit_reader import SIGNAL_REPORT
 from splitbrain.harness.nodes.output import summarize_node_output
@@ -171,7 +176,8 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
         headline = f"{node} kept exiting after its restarts" if facts.has_served else f"{node} could not start again"
     else:
         headline = f"{node} exited unexpectedly, and did not serve at the end of the run"
-    lines = [headline]
+    crash = _describe_first_start_crash(log, judged) if stayed_down else ""
+    lines = [f"{headline} {AFTER_FIRST_START_KILL}" if crash else headline]
     if not facts.is_worker:
         lines.append(summarize_node_output(judged.fields, separator="\n") or "it wrote nothing")
     lines += [*map(mask_secrets, judged.crash.compared), *_describe_site(judged)]
@@ -194,7 +200,7 @@ def _describe_exit(exits: NodeExits, judged: JudgedExit, *, stayed_down: bool) -
     if stayed_down and node in log.nodes.abandoned:
         seconds = log.nodes.abandoned[node] / SECOND
         lines.append(f"Splitbrain stopped restarting it at {seconds:.1f} s, so liveness was not checked")
-    if stayed_down and (crash := _describe_first_start_crash(log, judged)):
+    if crash:
         lines += [crash, *FIRST_START_FACTS]
     return lines
 

@@ -84,7 +84,9 @@ def find_incident(run: RunFiles) -> Incident | None:
     if wrong := find_violating_operation(run):
         incident = _build_response_incident(run, finding, wrong)
         return msgspec.structs.replace(incident, writer=_find_writer(run, incident), rival=_find_rival(run, incident))
-    if finding is None or finding.check == Check.HISTORY or finding.rule == FIRST_START_RULE:
+    if finding is None or finding.check == Check.HISTORY:
+        return None
+    if finding.rule == FIRST_START_RULE and not run.faults:  # Releases up to 1.4 did not record the crash.
         return None
     if finding.check == Check.LIVENESS and finding.rule == OUTAGE_RULE and finding.at_ns is not None:
         return _build_outage_incident(run, finding, finding.at_ns)

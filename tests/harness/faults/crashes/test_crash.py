@@ -147,6 +147,16 @@ def test_node_that_cannot_restart_after_crash_in_first_start_is_a_violation(run_
     assert "start the node through `sh -c`" in result.reasons[0]
     assert "no data was at stake" in result.reasons[0]
     assert result.findings[0].first_start_crash in result.findings[0].lines
+    assert result.findings[0].lines[0] == "n1 could not start again after a kill during the first start"
+    assert_first_start_kill_is_a_fault(result, "create id")
+
+
+def assert_first_start_kill_is_a_fault(result, point):
+    run = read_run(Path(result.run))
+    assert [step.crash_point for step in tell_story(run).told_steps] == [point]
+    assert [each.crash_point for each in result.observation.sightings] == [point]
+    assert [fault.took_effect for fault in run.faults] == [True]
+    assert "no fault had taken effect" not in render_report(run.folder).lower()
 
 
 @pytest.mark.slow
@@ -170,6 +180,8 @@ def test_control_start_decides_who_is_to_blame_for_no_first_leader(
     result = run_crash_fault("unsafe-id", {**FIRST_START, "point": "create vote"})
     assert (result.outcome, compute_violation_signatures(result.findings)) == (outcome, signatures), result.reasons
     assert ("no data was at stake" in result.reasons[0]) == (outcome == "violation")
+    if outcome == "violation":
+        assert_first_start_kill_is_a_fault(result, "create vote")
 
 
 @pytest.mark.thorough
