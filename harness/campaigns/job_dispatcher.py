@@ -409,7 +409,7 @@ class JobDispatcher:
 
     def _describe_job(self, job: Job) -> str:
         if recheck := self._metadata.cells[job.cell].recheck:
-            return f"recheck of {recheck.signatures[0]}"
+            return f"recheck of {recheck.signature}"
         return f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
 
     def _count_job_result(self, result: JobResult) -> None:

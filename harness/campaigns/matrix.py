@@ -82,14 +82,25 @@ class Combination(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"{self.origin} ({settings})" if self.origin else settings
 
 
-class Recheck(msgspec.Struct, frozen=True):
-    """What a cell of `rechecks.py` looks for. It ends after either number of runs."""
+class RecheckGoal(msgspec.Struct, frozen=True):
+    """A failure to look for. Either number of runs gives the answer."""
 
-    run: str  # that it replays, relative to the results
-    combination: str  # of that run
     signatures: tuple[str, ...]
-    failures: int = 1
-    clean_runs: int = 1
+    failures: int
+    clean_runs: int
+
+
+class Recheck(msgspec.Struct, frozen=True):
+    """What a cell of `rechecks.py` replays, and why."""
+
+    run: str  # relative to the results
+    combination: str  # of that run
+    cell: int  # tonight's, of that combination
+    goals: tuple[RecheckGoal, ...] = ()
+
+    @property
+    def signature(self) -> str:
+        return self.goals[0].signatures[0]
 
 
 class Cell(msgspec.Struct, frozen=True):

@@ -43,20 +43,20 @@ class _StoredObservations(msgspec.Struct):
 def collect_observations(results: CampaignResults) -> list[TargetObservations]:
     runs_by_target: dict[Target, dict[str, Observation]] = {}
     for cell_index, target in enumerate(results.targets):
-        if results.cells[cell_index].recheck:  # Its runs would repeat the conditions of one run, as if by chance.
-            continue
         for observation in _list_observations_of_cell(results, cell_index):
             runs_by_target.setdefault(target, {})[observation.run] = observation
     return [TargetObservations(target, list(runs.values())) for target, runs in runs_by_target.items()]
 
 
 def _list_observations_of_cell(results: CampaignResults, cell_index: int) -> Iterator[Observation]:
-    plan = replace(results.cells[cell_index].plan, out=str(results.folder.parent))
+    cell = results.cells[cell_index]
+    plan = replace(cell.plan, out=str(results.folder.parent))
     with contextlib.suppress(ClusterError):  # The runs that need an unreadable search history report it.
         yield from load_tried_fault_counts(plan).observations
     for record in results.records_by_cell[cell_index]:
         if record.observation:
-            yield record.observation
+            # Like the trials of an experiment, rechecks repeat the same faults, and so compare only with each other.
+            yield replace(record.observation, experiment=cell.label) if cell.recheck else record.observation
         if record.run and record.outcome == Outcome.VIOLATION and (experiment := read_experiment(Path(record.run))):
             yield from experiment.observations
 

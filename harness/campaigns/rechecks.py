@@ -24,7 +24,7 @@ from splitbrain.harness.campaigns.history.periods import Period
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.history.states import FailureState, State, list_failures
 from splitbrain.harness.campaigns.history.tonight import derive_lives_until, sketch_night
-from splitbrain.harness.campaigns.matrix import Cell, Recheck
+from splitbrain.harness.campaigns.matrix import Cell, Recheck, RecheckGoal
 from splitbrain.harness.campaigns.output.failure_pages import name_failures_folder
 from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.tallies import CampaignResults
@@ -33,6 +33,7 @@ from splitbrain.harness.failures.experiment import can_experiment_with
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.classification import count_unjudged
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter
@@ -51,9 +52,7 @@ WEAK_RATE = 1 / 5
 class _Candidate(NamedTuple):
     """A failed run, and how its replays have done."""
 
-    run: str  # relative to the results
-    combination: str
-    cell: Cell  # tonight's, of that combination
+    recheck: Recheck  # without goals
     failed: int
     tries: int
 
@@ -73,7 +72,7 @@ class RecheckPlanner:
         self._folder = folder
         self._metadata = metadata
         self._progress = progress
-        self._cells = dict(zip(name_combinations(metadata.cells), metadata.cells, strict=True))
+        self._cell_indexes = {name: index for index, name in enumerate(name_combinations(metadata.cells))}
         self._bucket_count = -1
         self._failure_count = 0
 
@@ -96,17 +95,17 @@ class RecheckPlanner:
 
     def make_cells(self, results: CampaignResults, known: Sequence[KnownFailure]) -> list[Cell]:
         """Writes their scenarios, and deletes those that no open failure needs. Failures of one run share a cell."""
-        broken = [cell for index, cell in enumerate(results.cells) if results.is_build_broken(index)]
         cells: dict[str, Cell] = {}
         needed: set[Path] = set()
         for failure in self._list_open_failures(results, known):
             candidates = self._rank_candidates(failure.period)
-            needed.update(self._locate_scenario(each.run) for each in candidates if each.tries)
-            usable = (self._make_cell(failure, each) for each in candidates if each.cell not in broken)
-            if cell := next(filter(None, usable), None):
-                assert cell.recheck
-                needed.add(self._locate_scenario(cell.recheck.run))
-                cells[cell.scenario] = _merge(cells.get(cell.scenario, cell), cell)
+            needed.update(self._locate_scenario(each.recheck.run) for each in candidates if each.tries)
+            for candidate in (each for each in candidates if not results.is_build_broken(each.recheck.cell)):
+                run = candidate.recheck.run
+                if cell := cells.get(run) or self._make_cell(candidate.recheck):
+                    cells[run] = _add_goal(cell, failure, candidate)
+                    needed.add(self._locate_scenario(run))
+                    break
         for path in set(self._scenarios_folder.glob("*.json")) - needed:
             with contextlib.suppress(OSError):
                 path.unlink()
@@ -116,7 +115,8 @@ class RecheckPlanner:
         """Those that tonight's runs have not shown come first, even if these runs suffice to call them gone."""
         night = sketch_night(self._metadata, results, known)
         failures = list_failures(derive_lives_until(self._folder, self._metadata.campaign, night, known).values())
-        regressions = {name for name, cell in self._cells.items() if cell.regression or cell.scenario}
+        cells = {name: self._metadata.cells[index] for name, index in self._cell_indexes.items()}
+        regressions = {name for name, cell in cells.items() if (cell.regression or cell.scenario) and not cell.recheck}
         still_open = (each for each in failures if each.state is not State.GONE or each.is_news)
         without_regression = (each for each in still_open if regressions.isdisjoint(each.period.combinations))
         return sorted(without_regression, key=lambda each: each.life.is_seen_tonight(each.period))
@@ -124,7 +124,7 @@ class RecheckPlanner:
     def _rank_candidates(self, period: Period) -> list[_Candidate]:
         """Of equally good ones, the newest comes first."""
         candidates = (each for each in self._list_candidates(period) if each.failed or each.tries < MIN_CLEAN_RUNS)
-        return sorted((each for each in candidates if self._find_source(each.run)), key=lambda each: each.rank)
+        return sorted((each for each in candidates if self._find_source(each.recheck.run)), key=lambda each: each.rank)
 
     def _find_source(self, run: str) -> Path | None:
         """Returns what a replay needs, if it is still there."""
@@ -134,56 +134,62 @@ class RecheckPlanner:
         return folder if (folder / "schedule.json").is_file() else None
 
     def _list_candidates(self, period: Period) -> Iterator[_Candidate]:
-        groups = (each.group for each in reversed(period.sightings) if each.group and each.group.run)
+        """Yields each night's example, and each run whose rechecks have shown the failure, perhaps beside their own."""
+        combinations: dict[str, str] = {}
+        for sighting in reversed(period.sightings):
+            if recheck := sighting.runs.recheck:
+                combinations[recheck.run] = recheck.combination
+            elif sighting.group and sighting.group.run:
+                combinations[sighting.group.run] = sighting.group.example_combination
         own_sightings = set(map(id, period.sightings))
-        for run, combination in {group.run: group.example_combination for group in groups}.items():
-            if (cell := self._cells.get(combination)) and _can_recheck(cell):
+        for run, combination in combinations.items():
+            index = self._cell_indexes.get(combination)
+            if index is not None and _can_recheck(self._metadata.cells[index]):
                 own = [each for each in period.timeline if each.runs.recheck and each.runs.recheck.run == run]
                 failed = sum(each.failed for each in own if id(each) in own_sightings)
                 # The passes since the last sighting may be due to a fix.
                 tries = sum(each.runs.runs for each in own if not failed or each.number <= period.last.number)
-                yield _Candidate(run, combination, cell, failed, tries)
+                yield _Candidate(Recheck(run, combination, index), failed, tries)
 
     def _locate_scenario(self, run: str) -> Path:
         return self._scenarios_folder / f"{Path(run).name}.json"
 
-    def _make_cell(self, failure: FailureState, candidate: _Candidate) -> Cell | None:
-        path, tonight = self._locate_scenario(candidate.run), candidate.cell.plan
+    def _make_cell(self, recheck: Recheck) -> Cell | None:
+        path, tonight = self._locate_scenario(recheck.run), self._metadata.cells[recheck.cell].plan
         try:
-            scenario = load_run_or_scenario_to_replay(Path(), str(self._find_source(candidate.run))).scenario
+            scenario = load_run_or_scenario_to_replay(Path(), str(self._find_source(recheck.run))).scenario
             plan = replace(
                 scenario.plan, system=tonight.system, build=tonight.build, other_build=tonight.other_build, out=""
             )
             path.parent.mkdir(exist_ok=True)
             write_atomically(path, encode_portable_scenario(replace(scenario, plan=plan), path.parent).decode())
         except (UsageError, OSError) as error:
-            self._progress.print_message(f"{failure.life.id} is not rechecked with {candidate.run}: {error}")
+            self._progress.print_message(f"no recheck of {recheck.run}: {error}")
             return None
-        recheck = Recheck(candidate.run, candidate.combination, tuple(failure.group.all_signatures))
-        cell = Cell(plan, MAX_RUNS, unlimited=True, regression=True, scenario=relative_to_cwd(path), recheck=recheck)
-        needed = failure.period.count_runs_until_gone(cell.label, MAX_RUNS) if candidate.failed else 0
-        failures = max(1, WANTED_FAILURES - candidate.failed)
-        return replace(cell, recheck=replace(recheck, failures=failures, clean_runs=max(MIN_CLEAN_RUNS, needed)))
+        return Cell(plan, MAX_RUNS, unlimited=True, regression=True, scenario=relative_to_cwd(path), recheck=recheck)
+
+
+def _add_goal(cell: Cell, failure: FailureState, candidate: _Candidate) -> Cell:
+    assert cell.recheck
+    needed = failure.period.count_runs_until_gone(cell.label, MAX_RUNS) if candidate.failed else 0
+    failures = max(1, WANTED_FAILURES - candidate.failed)
+    goal = RecheckGoal(tuple(failure.group.all_signatures), failures, max(MIN_CLEAN_RUNS, needed))
+    return replace(cell, recheck=replace(cell.recheck, goals=(*cell.recheck.goals, goal)))
 
 
 def is_recheck_settled(results: CampaignResults, cell_index: int) -> bool:
     """Returns whether further runs would add little tonight."""
     recheck, tally = results.cells[cell_index].recheck, results.tallies[cell_index]
     assert recheck
-    failed, judged = tally.count_failed(recheck.signatures), tally.judged_count
-    has_answer = failed >= recheck.failures or judged - failed >= recheck.clean_runs
-    return has_answer or tally.run_count - judged >= judged + MAX_RUNS_WITHOUT_VERDICT
+
+    def is_reached(goal: RecheckGoal) -> bool:
+        failed = tally.count_failed(goal.signatures)
+        return failed >= goal.failures or tally.judged_count - failed >= goal.clean_runs
+
+    lacks_verdicts = count_unjudged(tally.classes) >= tally.judged_count + MAX_RUNS_WITHOUT_VERDICT
+    return lacks_verdicts or all(map(is_reached, recheck.goals))
 
 
 def _can_recheck(cell: Cell) -> bool:
     """A night of simulations has runs enough, and no commit fixes a planted bug."""
     return can_experiment_with(cell.plan) and not (cell.plan.planted_build or cell.regression or cell.scenario)
-
-
-def _merge(cell: Cell, other: Cell) -> Cell:
-    first, second = cell.recheck, other.recheck
-    assert first
-    assert second
-    signatures = tuple(dict.fromkeys([*first.signatures, *second.signatures]))
-    limits = max(first.failures, second.failures), max(first.clean_runs, second.clean_runs)
-    return replace(cell, recheck=Recheck(first.run, first.combination, signatures, *limits))

@@ -250,8 +250,11 @@ class CampaignResults:
 
     def add_cells(self, cells: Sequence[Cell]) -> None:
         self.cells += cells
-        # Shrinking may have taken nodes from a scenario.
-        self.targets += [replace(Target.of(c.plan), nodes=0) if c.scenario else Target.of(c.plan) for c in cells]
+        for cell in cells:
+            if cell.recheck:  # The marks of the run that it replays must cover it.
+                self.targets.append(self.targets[cell.recheck.cell])
+            else:  # Shrinking may have taken nodes from a scenario.
+                self.targets.append(replace(Target.of(cell.plan), nodes=0) if cell.scenario else Target.of(cell.plan))
         self.tallies += [CellTally() for _ in cells]
         self.starts += [FailedStarts() for _ in cells]
         self.records_by_cell += [[] for _ in cells]

@@ -159,7 +159,7 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
         if bucket.cell == cell_index and bucket.example.command:
             lines.append(f"again: {bucket.example.command}")
     seeds = "fresh seeds" if cell.fresh else f"seeds {cell.plan.seed}..{cell.plan.seed + cell.count - 1}"
-    variant = f"rechecks of {cell.recheck.signatures[0]}" if cell.recheck else seeds
+    variant = f"rechecks of {cell.recheck.signature}" if cell.recheck else seeds
     case = _make_test_case(report, cell, variant, tally.wall_seconds)
     _add_outcome_element(case, outcome, lines, is_known=is_known)
     return case

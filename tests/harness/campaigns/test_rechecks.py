@@ -21,9 +21,11 @@ from splitbrain.harness.campaigns.observations import collect_observations
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.conditions import ConditionSet
+from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import (
     GENERIC_VIOLATION,
@@ -39,6 +41,10 @@ from tests.support.source_tree import ROOT
 
 STORE = str(ROOT / "tests/support/harness/two_bug_store.py")
 CARRIED_IN_CI = ("*-20*Z*/findings.json", "*+failures/*.json")
+
+
+def make_exit(error):
+    return Finding(Outcome.VIOLATION, Check.EXIT, part=error, evidence="n1 exited")
 
 
 def never(_number):
@@ -137,19 +143,41 @@ def test_another_run_takes_the_place_of_a_weak_replay(play, period, is_replaced)
     assert (list_rechecked_runs(second) != list_rechecked_runs(first)) == is_replaced
 
 
+def test_two_failures_of_one_run_share_its_rechecks_and_each_gets_its_answer(play):
+    def both(_number):
+        return [STALE_FOLLOWER_READ, make_exit("a")]
+
+    red = play(COMMIT_A, lambda number: number == 0 and both(number), both)
+    assert (len(red.groups), len(list_rechecked_runs(red))) == (2, 1)
+    night = play(COMMIT_B, rechecks=lambda _: make_exit("a"))
+    assert (list_states(night), night.results.recheck_count) == ([State.OPEN, State.GONE], 10)
+
+
+def test_a_failure_that_only_a_recheck_has_met_is_rechecked_too(play):
+    play(COMMIT_A, first_run, every_other_run)
+    assert list_states(play(COMMIT_B, rechecks=lambda _: make_exit("a"))) == [State.NEW, State.GONE]
+    assert list_states(play(COMMIT_C)) == [State.GONE]
+
+
+def test_a_recheck_has_the_target_of_its_run(play):
+    night = play(COMMIT_A, first_run, every_other_run, matrix=Matrix(seeds="fresh 2", nodes=3))
+    assert [sighting.target.nodes for sighting in night.groups[0].sightings] == [3]
+
+
 def test_a_replay_that_stops_working_is_no_fix(play):
     play(COMMIT_A, first_run, lambda _: STALE_FOLLOWER_READ)
     for commit in (COMMIT_B, COMMIT_C):
         assert list_states(play(commit, first_run)) == [State.OPEN]
 
 
-def test_rechecks_count_in_no_usual_rate_and_for_no_condition(play):
+def test_rechecks_count_in_no_usual_rate(play):
     red = play(COMMIT_A, first_run, every_other_run)
     list_or_mark_campaign_failures(str(red.folder), known_="all")
     night = play(COMMIT_B, first_run, lambda _: STALE_FOLLOWER_READ)
     assert (night.outcome, list_states(night), night.results.recheck_count) == ("pass", [State.KNOWN], 1)
     assert [sum(runs for _, runs in each.runs) for each in collect_samples(red.results)] == [8]
-    assert [len(each.runs) for each in collect_observations(red.results)] == [8]
+    (observed,) = collect_observations(red.results)
+    assert Counter(bool(each.experiment) for each in observed.runs) == {False: 8, True: 10}
     assert list_night_failures(red)[0].group.rate.value == 1 / 8
 
 

@@ -17,7 +17,8 @@ from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.records import CombinationRuns, ComparedBuilds, HamperedRuns
 from splitbrain.harness.campaigns.history.states import State, list_failures
 from splitbrain.harness.campaigns.history.trends import trace_failure_rate, trace_speed
-from splitbrain.harness.campaigns.matrix import Combination
+from splitbrain.harness.campaigns.matrix import Combination, Recheck
+from splitbrain.harness.campaigns.rechecks import WANTED_FAILURES
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
@@ -116,6 +117,37 @@ def test_quiet_runs_of_a_build_that_has_the_failure_count_for_its_rate(position,
 @pytest.mark.parametrize("builds, state", [("aaaa", State.GONE), ("abcd", State.UNSEEN)])
 def test_each_build_with_the_failure_raises_the_bar(builds, state):
     assert follow(*(make_night(build, 5) for build in builds), make_night("e", runs=50))[0].state is state
+
+
+@pytest.mark.parametrize(
+    "recheck, labels", [(Recheck("run", "sim", 0), [State.OPEN]), (None, [State.OPEN, "Partly gone"])]
+)
+def test_a_combination_has_not_lost_a_failure_that_its_recheck_still_shows(recheck, labels):
+    nights = [
+        join(make_night(commit, failed), make_night(commit, 5, 10, "replay", recheck=recheck))
+        for commit, failed in (("a", 30), ("b", 0))
+    ]
+    assert [each.label for each in follow(*nights)] == labels
+
+
+def is_called_gone_despite_rechecks(rng, rate):
+    """Plays 20 nights. Only the first has the failure in another run, and each has time for 30 rechecks."""
+    nights, total = [], 0
+    for number in range(20):
+        failed = runs = 0
+        while failed < max(1, WANTED_FAILURES - total) and runs < 30:
+            failed, runs = failed + (rng.random() < rate), runs + 1
+        total += failed
+        own = make_night(f"c{number}", failed, runs, "replay", recheck=Recheck("run", "sim", 0))
+        nights.append(join(make_night(f"c{number}", 1), own) if number == 0 else own)
+        if not failed and number and follow(*nights)[0].state is State.GONE:
+            return True
+    return False
+
+
+@pytest.mark.parametrize("rate", [0.02, 0.1, 0.3])
+def test_rechecks_that_stop_at_their_answer_seldom_call_an_unfixed_bug_gone(rate):
+    assert sum(is_called_gone_despite_rechecks(Random(seed), rate) for seed in range(100)) <= 5
 
 
 def is_ever_called_gone(rng, rate, runs, nights_per_build):
