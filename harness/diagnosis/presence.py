@@ -40,7 +40,7 @@ class SoughtFailure(NamedTuple):
     # A short scenario can show its failure with little load and few faults. Whoever waives them checks which faults
     # took effect.
     needs_depth: bool = True
-    conditions: frozenset[Condition] = frozenset()  # that it may need, so that the search must not have avoided them
+    possible_needs: frozenset[Condition] = frozenset()  # The search must not have avoided any of them.
     crash_points: frozenset[str] = frozenset()  # of which the run must have reached one
     has_special_cases: bool = True  # If not, they are only related: an older bug may give them.
 
@@ -106,7 +106,7 @@ def _select_gaps(sought: SoughtFailure, run: RunEvidence) -> set[Gap]:
         gaps.discard(Gap.SHALLOW)
     if Gap.UNCHECKED in gaps and not _needs_checker(sought.forms):
         gaps.remove(Gap.UNCHECKED)
-    if run.avoided and not sought.conditions.isdisjoint(run.avoided):
+    if run.avoided and not sought.possible_needs.isdisjoint(run.avoided):
         gaps.add(Gap.AVOIDED)
     if sought.crash_points and sought.crash_points.isdisjoint(run.crash_points):
         gaps.add(Gap.UNREACHED)

@@ -137,7 +137,7 @@ def _count_runs(nights: Sequence[CampaignSummary], matches: Sequence[_Match]) ->
     sightings = [each for match in matches for each in match.sightings]
     signatures = {each.failure.signature for each in sightings}
     common: frozenset[Condition] = frozenset.intersection(*(each.failure.conditions.expand() for each in sightings))
-    anywhere = SoughtFailure(tuple(map(Failure, sorted(signatures))), conditions=common)
+    anywhere = SoughtFailure(tuple(map(Failure, sorted(signatures))), possible_needs=common)
     # The search prefers untried crash points, so that it may not return to those of a failure for many nights.
     points = frozenset(each.crash_point for each in sightings)
     sought = anywhere._replace(crash_points=points) if all(points) else anywhere

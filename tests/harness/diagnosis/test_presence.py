@@ -42,7 +42,7 @@ def see(signature, *gaps, is_symptom=False, is_unexplained=False):
         (seek("exit"), RunEvidence(gaps=[Gap.UNCHECKED]), ABSENT),
         (seek(), RunEvidence(gaps=[Gap.SHALLOW]), (Presence.UNTESTED, Gap.SHALLOW)),
         (seek(needs_depth=False), RunEvidence(gaps=[Gap.SHALLOW]), ABSENT),
-        (seek(conditions=POWER.expand()), RunEvidence(avoided=POWER), (Presence.UNTESTED, Gap.AVOIDED)),
+        (seek(possible_needs=POWER.expand()), RunEvidence(avoided=POWER), (Presence.UNTESTED, Gap.AVOIDED)),
         (seek(), RunEvidence(avoided=POWER), ABSENT),
         (seek(crash_points=frozenset("ab")), RunEvidence(crash_points=("c",)), (Presence.UNTESTED, Gap.UNREACHED)),
         (seek(crash_points=frozenset("ab")), RunEvidence(crash_points=("b", "c")), ABSENT),
