@@ -128,7 +128,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return {
             index: count_unjudged(tally.classes)
             for index, (tally, tolerance) in pairs
-            if are_unjudged_tolerated(tally.classes, tolerance)
+            if self.results.cells[index].recheck or are_unjudged_tolerated(tally.classes, tolerance)
         }
 
     def _list_tolerances(self) -> list[Tolerance]:
@@ -160,7 +160,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     @property
     def unrun_cells(self) -> list[Cell]:
         pairs = zip(self.metadata.cells, self.results.tallies, strict=True)
-        return [cell for cell, tally in pairs if self.ended and cell.count and not tally.run_count]
+        return [cell for cell, tally in pairs if self.ended and cell.count and not (tally.run_count or cell.recheck)]
 
     @property
     def missing_repetitions(self) -> list[str]:
@@ -169,7 +169,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
             f"{cell.count - tally.run_count:,} of {cell.count:,} runs of {cell.label}"
             for index, (cell, tally) in enumerate(zip(self.metadata.cells, self.results.tallies, strict=True))
             if self.ended and cell.regression and 0 < tally.run_count < cell.count
-            if not self.results.has_new_violation(index)
+            if not (cell.recheck or self.results.has_new_violation(index))
         ]
 
     @property
@@ -221,6 +221,8 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return worst_outcome(outcomes)
 
     def decide_cell(self, cell_index: int) -> Outcome:
+        if self.results.cells[cell_index].recheck:  # Nobody has asked for its runs, so only their failures count.
+            return worst_outcome([*self.results.judge_failures(cell_index), Outcome.PASS])
         runs, tolerance = self.results.tallies[cell_index].classes, self._list_tolerances()[cell_index]
         return decide_outcome(runs, self.results.judge_failures(cell_index), tolerance)
 
@@ -315,11 +317,12 @@ def list_new_symptoms(report: CampaignReport) -> list[SymptomSummary]:
     for campaign in read_earlier_nights(report.folder, report.metadata.campaign):
         seen.update(campaign.symptoms, *(group.all_signatures for group in campaign.groups))
     symptoms: dict[str, SymptomSummary] = {}
-    for (_, sighting), bucket in report.results.symptoms.items():
-        if bucket.signature not in seen and sighting.judge(report.known) == GroupStatus.NEW:
-            first = SymptomSummary(bucket.signature, 0, bucket.example.reason, bucket.example.command)
-            symptom = symptoms.get(bucket.signature, first)
-            symptoms[bucket.signature] = replace(symptom, runs=symptom.runs + bucket.runs)
+    for (cell_index, sighting), example in report.results.symptoms.items():
+        signature = sighting.failure.signature
+        if signature not in seen and sighting.judge(report.known) == GroupStatus.NEW:
+            symptom = symptoms.get(signature, SymptomSummary(signature, 0, example.reason, example.command))
+            runs = report.results.tallies[cell_index].count_symptom(sighting)
+            symptoms[signature] = replace(symptom, runs=symptom.runs + runs)
     return list(symptoms.values())
 
 
@@ -348,8 +351,8 @@ def _describe_cause(example: FailureExample, evidence: Evidence) -> _Cause:
 
 
 def _describe_first_start_crash(example: FailureExample) -> str:
-    """The run's story lacks that step."""
-    return example.first_start_crash and f"{example.first_start_crash}; {FIRST_START_FACTS[0]}"
+    """Says more than the run's story: what was at stake, and how to spare that start."""
+    return example.first_start_crash and "; ".join([example.first_start_crash, *FIRST_START_FACTS[:2]])
 
 
 def _describe_shared_run(report: CampaignReport, group: FailureGroup, evidence: Evidence) -> _Cause:
