@@ -30,6 +30,9 @@ CACHE_MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
 BUILD_VARIABLES = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
 BUILDKIT_SYNTAX = {
     "a here-document": re.compile(r"""^\s*(?:RUN|COPY|ADD)\s[^"'\n]*(?<![<\w])\d?<<-?["']?[A-Za-z_]""", re.I | re.M),
+    "an option such as --mount or --chmod": re.compile(
+        r"^\s*(?:RUN\s+--|(?:COPY|ADD)(?:\s+--\S+)*\s+--(?:chmod|link)\b)", re.IGNORECASE | re.MULTILINE
+    ),
     "a variable of the platform": re.compile(
         r"^\s*(?i:ARG\s+|FROM\s.*\$\{?)(?:TARGET|BUILD)(?:PLATFORM|OS|ARCH|VARIANT)\b(?!\s*[=:])", re.M
     ),

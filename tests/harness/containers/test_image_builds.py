@@ -34,6 +34,8 @@ def test_buildkit_builds_if_buildx_is_there(tmp_path, monkeypatch):
         ("run cat > /a \\\n <<-'END'", "a here-document"),
         ("ARG TARGETARCH", "a variable of the platform"),
         ("FROM --platform=$BUILDPLATFORM scratch", "a variable of the platform"),
+        ("COPY --chown=1 --chmod=755 a /", "an option such as --mount or --chmod"),
+        ("COPY --chown=1 a /", None),
         ("ARG TARGETARCH=amd64", None),
         ("RUN echo $((1 << 4)) 'cout <<x'", None),
         ("# RUN <<EOF", None),
