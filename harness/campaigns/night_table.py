@@ -7,7 +7,7 @@ a few. A run that an experiment has made gets a row only for what it has met, an
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -18,6 +18,8 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.classification import Classification, RunCounts
 
 MAX_NO_RESULT_REASONS = 20  # for each cell; they may all differ
+
+RunId = int | str  # within a cell: the seed, or the folder's name for a run of an experiment
 
 
 class RunRow(NamedTuple):
@@ -37,6 +39,10 @@ class RunRow(NamedTuple):
     def signatures(self) -> tuple[str, ...]:
         """They have the store's prefix."""
         return tuple(each.failure.signature for each in self.failures)
+
+    def list_signatures(self, counted_symptoms: Collection[TargetSighting]) -> tuple[str, ...]:
+        counted = (each.failure.signature for each in self.symptoms if each in counted_symptoms)
+        return tuple(dict.fromkeys([*self.signatures, *counted]))
 
 
 class _Counts:
@@ -58,8 +64,7 @@ class _Counts:
         counts: Counter[tuple[str, ...]] = Counter()
         for row, count in self._rows.items():
             if row.failures or row.symptoms:
-                counted = (each.failure.signature for each in row.symptoms if each in self._counted_symptoms)
-                counts[tuple(dict.fromkeys([*row.signatures, *counted]))] += count
+                counts[row.list_signatures(self._counted_symptoms)] += count
         return counts
 
 
@@ -68,6 +73,7 @@ class CellTally:
 
     def __init__(self) -> None:
         self._rows: Counter[RunRow] = Counter()
+        self._run_ids: dict[RunRow, list[RunId]] = {}  # only of the rows with a failure or a symptom
         self._counted_symptoms: set[TargetSighting] = set()
         self._counts = _Counts(self._rows, self._counted_symptoms)
         self._reasons: set[str] = set()
@@ -77,10 +83,14 @@ class CellTally:
         self.simulated_seconds = 0.0
         self.retries = 0  # the runs that were repeated after an infrastructure error
 
-    def add_row(self, row: RunRow, count: int = 1) -> None:
+    def add_runs(self, row: RunRow, run_ids: Sequence[RunId]) -> None:
         if row.no_result_reason is not None and len(self._reasons) < MAX_NO_RESULT_REASONS:
             self._reasons.add(row.no_result_reason)
-        self._rows[row if row.no_result_reason in self._reasons else row._replace(no_result_reason=None)] += count
+        if row.no_result_reason not in self._reasons:
+            row = row._replace(no_result_reason=None)
+        self._rows[row] += len(run_ids)
+        if row.failures or row.symptoms:
+            self._run_ids.setdefault(row, []).extend(run_ids)
         self._counts = _Counts(self._rows, self._counted_symptoms)
 
     def count_as_failure(self, symptom: TargetSighting) -> None:
@@ -130,6 +140,10 @@ class CellTally:
         """Returns the number of runs with any of them."""
         counts = self._counts.runs_by_signatures.items()
         return sum(count for own, count in counts if any(name in signatures for name in own))
+
+    def find_failed(self, signature: str) -> set[RunId]:
+        rows = (row for row in self._run_ids if signature in row.list_signatures(self._counted_symptoms))
+        return {run_id for row in rows for run_id in self._run_ids[row]}
 
     def count_symptom(self, sighting: TargetSighting) -> int:
         return sum(count for row, count in self._rows.items() if sighting in row.symptoms)

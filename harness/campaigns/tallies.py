@@ -21,7 +21,7 @@ from splitbrain.checker import rules
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.night_table import CellTally, RunRow
+from splitbrain.harness.campaigns.night_table import CellTally, RunId, RunRow
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
@@ -108,6 +108,10 @@ class FailureBucket(msgspec.Struct):
     @property
     def runs(self) -> int:
         return self.tally.count_failed([self.signature])
+
+    @property
+    def run_ids(self) -> set[RunId]:
+        return self.tally.find_failed(self.signature)
 
     def add_sighting(self, sighting: TargetSighting, example: FailureExample) -> None:
         if sighting not in self.examples or example.rank < self.examples[sighting].rank:
@@ -304,7 +308,7 @@ class CampaignResults:
         tally.wall_seconds += record.wall_seconds
         build, seen = record.identify_tested_build(plan), record.observation or Observation("", ConditionSet())
         suspects = {each.failure.signature: each.suspects.faults for each in seen.sightings}
-        rows: Counter[RunRow] = Counter()
+        rows: defaultdict[RunRow, list[RunId]] = defaultdict(list)
         for seed in result.rows:
             classification = seed.classification
             tally.ok_operations += seed.operations[0]
@@ -323,9 +327,9 @@ class CampaignResults:
                 is_cut_short=not seen.is_complete or _was_stopped(seed, plan.seconds),
                 no_result_reason=None if classification.is_judged else seed.reasons[0],
             )
-            rows[row] += 1
-        for row, count in rows.items():
-            tally.add_row(row, count)
+            rows[row].append(seed.seed)
+        for row, seeds in rows.items():
+            tally.add_runs(row, seeds)
 
     def is_build_broken(self, cell_index: int) -> bool:
         """A recheck may replay a run whose very failure is that the nodes do not start."""
@@ -433,7 +437,7 @@ class CampaignResults:
         failed = RunRow(Classification.of(Outcome.VIOLATION), is_from_experiment=True)
         for run in failures | symptoms:
             row = failed._replace(failures=tuple(failures[run]), symptoms=tuple(symptoms[run]))
-            self.tallies[subject.cell].add_row(row)
+            self.tallies[subject.cell].add_runs(row, [run])
 
     def _add_other_violation(self, subject: FailureExample, other: OtherViolation) -> list[TargetSighting]:
         """Returns its sighting if the cell has lacked that failure."""

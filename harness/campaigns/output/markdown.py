@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 
 from markupsafe import Markup
@@ -15,7 +17,6 @@ from splitbrain.harness.campaigns.fault_coverage import (
 )
 from splitbrain.harness.campaigns.history.states import FailureState
 from splitbrain.harness.campaigns.matrix import has_chosen_workloads
-from splitbrain.harness.campaigns.night_table import CellTally
 from splitbrain.harness.campaigns.output.examples import find_report_links
 from splitbrain.harness.campaigns.output.failure_pages import name_failure_page
 from splitbrain.harness.campaigns.output.overview import NightOverview
@@ -35,6 +36,13 @@ from splitbrain.harness.util.text import escape_for_terminal, format_count, join
 MAX_REASONS_PER_CELL = 10
 PICTURE_WIDTH = 110
 SECONDS_PER_HOUR = 3600.0
+
+
+@dataclass
+class _Totals:
+    outcomes: Counter[Outcome] = field(default_factory=Counter)
+    ok_operations: int = 0
+    wall_seconds: float = 0.0
 
 
 def render_markdown_summary(report: CampaignReport, night: NightOverview) -> str:
@@ -148,13 +156,12 @@ def describe_pauses(report: CampaignReport) -> list[str]:
     ]
 
 
-def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], CellTally]:
+def _merge_tallies_with_equal_columns(report: CampaignReport) -> dict[tuple[str, ...], _Totals]:
     """Returns the rows of the table of configurations. Configurations that would look identical share one row."""
-    merged: dict[tuple[str, ...], CellTally] = {}
+    merged: dict[tuple[str, ...], _Totals] = {}
     for columns, tally in zip(format_configuration_table_rows(report), report.results.tallies, strict=True):
-        total = merged.setdefault(columns, CellTally())
-        for row, count in tally.list_runs():
-            total.add_row(row, count)
+        total = merged.setdefault(columns, _Totals())
+        total.outcomes.update(tally.outcomes)
         total.ok_operations += tally.ok_operations
         total.wall_seconds += tally.wall_seconds
     return merged

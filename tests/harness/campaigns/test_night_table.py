@@ -22,15 +22,16 @@ FAILED = RunRow(Classification.of(Outcome.VIOLATION))
 
 def test_a_run_with_two_failures_counts_for_each_and_once_for_both():
     tally = CellTally()
-    tally.add_row(FAILED._replace(failures=(A, B)), 2)
+    tally.add_runs(FAILED._replace(failures=(A, B)), [1, 2])
     assert (tally.run_count, tally.failures) == (2, {"a": 2, "b": 2})
-    tally.add_row(FAILED._replace(failures=(A,)))
+    tally.add_runs(FAILED._replace(failures=(A,)), [3])
     assert (tally.run_count, tally.failures, tally.count_failed({"a", "b"})) == (3, {"a": 3, "b": 2}, 3)
+    assert (tally.find_failed("a"), tally.find_failed("b")) == ({1, 2, 3}, {1, 2})
 
 
 def test_a_symptom_counts_as_a_failure_only_on_request():
     tally = CellTally()
-    tally.add_row(FAILED._replace(failures=(A,), symptoms=(B,)))
+    tally.add_runs(FAILED._replace(failures=(A,), symptoms=(B,)), [1])
     assert (tally.failures, tally.count_symptom(B)) == ({"a": 1}, 1)
     tally.count_as_failure(B)
     assert (tally.failures, tally.count_failed({"a", "b"})) == ({"a": 1, "b": 1}, 1)
@@ -38,7 +39,7 @@ def test_a_symptom_counts_as_a_failure_only_on_request():
 
 def test_the_run_of_an_experiment_counts_only_for_its_failure():
     tally = CellTally()
-    tally.add_row(FAILED._replace(failures=(A,), is_from_experiment=True))
+    tally.add_runs(FAILED._replace(failures=(A,), is_from_experiment=True), ["run"])
     assert (tally.failures, tally.run_count, tally.count_sightings()) == ({"a": 1}, 0, {})
 
 

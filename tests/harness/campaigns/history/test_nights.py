@@ -147,7 +147,7 @@ def test_run_without_an_identity_gets_that_of_the_others_only_if_they_agree(tmp_
     cells = (Cell(Plan(system="etcd"), 3),)
     results = CampaignResults(cells, tmp_path)
     for version in versions:
-        results.tallies[0].add_row(RunRow(Classification.of(Outcome.PASS), BuildIdentity(version=version)))
+        results.tallies[0].add_runs(RunRow(Classification.of(Outcome.PASS), BuildIdentity(version=version)), [1])
     builds = NightBuilds(CampaignMetadata(2, "x", "", "", "", cells, 3, revision=COMMIT_A), results)
     assert builds.identify(0, BuildIdentity()).label == label
 
