@@ -21,7 +21,8 @@ from splitbrain.checker import rules
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.night_table import CellTally, RunId, RunRow
+from splitbrain.harness.campaigns.night_table import CellTally, RunRow
+from splitbrain.harness.campaigns.night_table import RunId as RunId  # noqa: PLC0414 - It is part of `FailureBucket`.
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting, are_unexplained, judge_sightings
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
