@@ -17,6 +17,10 @@ from splitbrain.harness.campaigns.compare.metrics import (
     compute_run_performance_metrics,
 )
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.record.subjects import CpuWait
+from splitbrain.harness.runner.run import run_plan
+from splitbrain.harness.runner.run_log_file import RUN_LOG_FILE, read_run_log, write_run_log
+from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import make_result_with_findings
 
 
@@ -84,3 +88,16 @@ def test_run_that_ended_before_any_response_has_no_speed(tmp_path: Path) -> None
     metrics = compute_run_performance_metrics(record, Plan()).metrics
     assert metrics["availability"] == 0
     assert math.isnan(metrics["p50"])
+
+
+@pytest.mark.thorough
+@pytest.mark.slow
+def test_wait_for_a_processor_comes_from_the_log_of_a_real_run(tmp_path: Path) -> None:
+    plan = Plan(nodes=1, faults=(), seconds=10.0, rate=20.0, out=str(tmp_path))
+    record = run_plan(plan, SilentProgress())
+    log = read_run_log(Path(record.run))
+    log.machine.cpu_waits = [CpuWait(0, plan.end_ns // 2, {"n1": 0.8, "": 0.2})]
+    write_run_log(Path(record.run), log)
+    assert compute_run_performance_metrics(record, plan).cpu_wait_share == pytest.approx(0.4)
+    Path(record.run, RUN_LOG_FILE).unlink()
+    assert compute_run_performance_metrics(record, plan).cpu_wait_share is None
