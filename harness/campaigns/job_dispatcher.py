@@ -87,7 +87,7 @@ class JobDispatcher:
         self._open_bisections = open_bisections
         self._bisections = open_bisections(metadata)
         self._rechecks = rechecks
-        self._recheck_end_seconds = 0.0
+        self._recheck_end_seconds = self._recheck_seconds = 0.0
         self._results = CampaignResults(metadata.cells, folder)
         self._scheduler = Scheduler(
             metadata.cells,
@@ -118,10 +118,12 @@ class JobDispatcher:
             self._started_at = now - self._results.elapsed_seconds - startup_seconds
             self._next_output_at = now + MIN_OUTPUT_INTERVAL_SECONDS
             self._run_until_limit()
-            if self._rechecks and not (self._is_stopping or self._has_enough_violations()):
+            while self._rechecks and not (self._is_stopping or self._has_enough_violations()):
                 self._run_rechecks(self._rechecks)
-                self._rechecks = None
+                failure_count = len(self._results.buckets)
                 self._run_until_limit()  # A failure that is still there takes little of the time reserved for it.
+                if len(self._results.buckets) == failure_count:
+                    break
         return self._build_campaign_report(ended=not self._is_stopping)
 
     def read_finished_jobs(self) -> CampaignReport:
@@ -139,18 +141,19 @@ class JobDispatcher:
         budget_seconds = self._metadata.budget_seconds
         seconds_left = budget_seconds - self._elapsed_seconds
         seconds = max(seconds_left - self._estimate_final_seconds(), 2 / 3 * seconds_left)
-        self._recheck_end_seconds = self._elapsed_seconds + min(seconds, MAX_RECHECK_SHARE * budget_seconds)
-        if not any(cell.recheck for cell in self._metadata.cells):  # A resumed night may have them.
-            try:
-                with defer_interrupts():
-                    self._add_cells(planner.make_cells(self._results, self._marks))
-            except KeyboardInterrupt:
-                self._is_stopping = True
-            except Exception:  # Nothing may keep the campaign from reporting its failures.
-                logger.exception("the rechecks of %s cannot be planned", self._folder)
+        start_seconds, share_left = self._elapsed_seconds, MAX_RECHECK_SHARE * budget_seconds - self._recheck_seconds
+        self._recheck_end_seconds = start_seconds + min(seconds, share_left)
+        try:
+            with defer_interrupts():
+                self._add_cells(planner.make_cells(self._results, self._marks))
+        except KeyboardInterrupt:
+            self._is_stopping = True
+        except Exception:  # Nothing may keep the campaign from reporting its failures.
+            logger.exception("the rechecks of %s cannot be planned", self._folder)
         self._scheduler.is_rechecking = True
         self._run_until_limit()
         self._scheduler.is_rechecking = False
+        self._recheck_seconds += self._elapsed_seconds - start_seconds
 
     def _add_cells(self, cells: Sequence[Cell]) -> None:
         metadata = replace(self._metadata, cells=(*self._metadata.cells, *cells))
@@ -281,7 +284,8 @@ class JobDispatcher:
         for index in self._scheduler.find_unfinished_cells():
             if self._results.tallies[index].run_count < self._metadata.cells[index].min_runs:
                 return 0.0
-            if latest := self._results.records_by_cell[index][-RECENT_JOBS:]:
+            recheck, records = self._metadata.cells[index].recheck, self._results.records_by_cell
+            if latest := (records[index] or records[recheck.cell if recheck else index])[-RECENT_JOBS:]:
                 estimates.append(median_low(record.wall_seconds for record in latest))
         return max(estimates)
 

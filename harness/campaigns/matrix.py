@@ -88,6 +88,7 @@ class RecheckGoal(msgspec.Struct, frozen=True):
     signatures: tuple[str, ...]
     failures: int
     clean_runs: int
+    crash_points: frozenset[str] = frozenset()  # of which a clean run must reach one
 
 
 class Recheck(msgspec.Struct, frozen=True):

@@ -261,7 +261,7 @@ def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | Non
     if not phase_record.has_untried_points and rng.random() >= REPEAT_SHARE:
         return FirstStart()
     coverage = CrashCoverage()
-    coverage.resume_from(earlier_runs, log.plan.seed)
+    coverage.resume_from(earlier_runs, log.plan.seed, log.plan.spared_crashes.points)
     choice = coverage.choose_next_crash([NodePhase.FIRST_START], list(CRASH_METHODS[CRASH_KIND]))
     return FirstStartCrash(fault, choice, log.plan)
 

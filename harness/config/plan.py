@@ -53,6 +53,7 @@ class StoreFit(msgspec.Struct, frozen=True):
     roles: tuple[RoleLayout, ...]  # empty unless the adapter declares roles; `nodes` counts those of all roles
     has_leader: bool
     has_local_state: bool
+    survives_first_start_crash: bool
     time_scale: float  # With 2.0, the store takes twice as long to react to faults as the built-in one.
     operation_timeout_ms: int  # the mean; each operation gets its own random timeout
     attempt_timeout_ms: int  # the mean for a single attempt of an operation
@@ -108,6 +109,7 @@ class Plan(RunSpec, frozen=True):
     roles: tuple[RoleLayout, ...] = ()
     has_leader: bool = msgspec.field(default=True, name="led")
     has_local_state: bool = False
+    survives_first_start_crash: bool = True
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     operation_timeout_ms: int = 1000
     attempt_timeout_ms: int = 500

@@ -101,6 +101,7 @@ def fit_to_store(
         roles=plan.roles,
         has_leader=capabilities.has_leader,
         has_local_state=capabilities.has_local_state,
+        survives_first_start_crash=capabilities.survives_first_start_crash,
         time_scale=plan.time_scale * capabilities.time_scale,
         operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
         attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),

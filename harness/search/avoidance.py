@@ -122,8 +122,14 @@ def list_avoided(plan: Plan) -> list[Condition]:
 
 
 def collect_avoided(plan: Plan) -> ConditionSet:
-    """Keeps the wider conditions too, unlike `ConditionSet.of`."""
-    return ConditionSet(*(tuple(sorted(name for own, name in plan.avoided if own == kind)) for kind in ConditionKind))
+    """Keeps the wider conditions too, unlike `ConditionSet.of`.
+
+    A spared crash has no condition of its own. It counts as a kill, so that the run vouches for no failure that needs
+    one, and does not dilute its rate.
+    """
+    spared = [] if plan.spared_crashes == SparedCrashes() else [(ConditionKind.FAULT.value, KILL)]
+    avoided = dict.fromkeys((*plan.avoided, *spared))
+    return ConditionSet(*(tuple(sorted(name for own, name in avoided if own == kind)) for kind in ConditionKind))
 
 
 def _avoid(plan: Plan, conditions: Iterable[Condition]) -> Plan:

@@ -114,7 +114,9 @@ class SubjectFinder:
             buckets = self._list_buckets(results, failure)
             subject = self._find_failure_subject(failure, buckets, known)
             if subject and not any(each.subject.bisection == subject.bisection for each in rows):
-                rows.append(_Row(subject._replace(is_urgent=_is_urgent(failure)), failure, buckets))
+                # The rechecks of one run are no independent evidence that two failures come together.
+                own = [each for each in buckets if not results.cells[each.cell].recheck] or buckets
+                rows.append(_Row(subject._replace(is_urgent=_is_urgent(failure)), failure, own))
         subjects = [self._add_reproducers(subject, results) for subject in _share_bisections(rows)]
         subjects += [each for each, folder in self._slowdowns if folder == self._folder or each.bisection.is_open]
         cells = (index for index, cell in enumerate(self._metadata.cells) if cell.against)

@@ -6,6 +6,7 @@ from collections import Counter
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -20,6 +21,7 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.observations import collect_observations
 from splitbrain.harness.campaigns.samples import collect_samples
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
+from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.observation import Observation
@@ -227,6 +229,7 @@ def test_an_interrupted_night_continues_its_rechecks(play):
 
 def test_a_damaged_scenario_does_not_stop_the_night(play, tmp_path):
     play(COMMIT_A, first_run, every_other_run)
+    keep_only_cache(tmp_path / "results")
     (scenario,) = tmp_path.glob("results/*+failures/*.json")
     scenario.write_text("{")
     night = play(COMMIT_B)
@@ -248,3 +251,45 @@ def test_a_fix_on_real_nodes_is_gone_after_one_night(tmp_path, monkeypatch):
         assert json.loads((night.folder / "findings.json").read_text())["combinations"][1]["recheck"]
         keep_only_cache(results)
     assert states == [{State.NEW}, {State.GONE}], outcomes
+
+
+def test_a_failure_that_comes_after_the_first_rechecks_gets_its_own(play):
+    def runs(number):
+        return {0: make_exit("a"), 24: STALE_FOLLOWER_READ}.get(number)
+
+    night = play(COMMIT_A, runs, lambda _: make_exit("a"), matrix=Matrix(seeds="fresh"), time="12m")
+    assert [len(cell.recheck.goals) for cell in night.metadata.cells if cell.recheck] == [1, 1]
+
+
+def test_a_night_without_the_combination_keeps_the_scenario(play, tmp_path):
+    play(COMMIT_A, first_run, every_other_run)
+    keep_only_cache(tmp_path / "results")
+    play(COMMIT_A, matrix=Matrix(seeds="fresh 2", faults=("kill",)))
+    assert list_states(play(COMMIT_B)) == [State.GONE]
+
+
+def test_a_damaged_scenario_is_made_again_from_its_run(play, tmp_path):
+    play(COMMIT_A, first_run, every_other_run)
+    next(tmp_path.glob("results/*+failures/*.json")).write_text("{")
+    assert list_states(play(COMMIT_B)) == [State.GONE]
+
+
+def test_rechecks_that_were_cut_short_are_made_up_for(play, monkeypatch):
+    play(COMMIT_A, first_run, every_other_run)
+    numbers = count()
+    monkeypatch.setitem(globals(), "Observation", partial(observe_incompletely, Observation, numbers))
+    night = play(COMMIT_B, time="20m")
+    assert (list_states(night), night.results.recheck_count > 10) == ([State.GONE], True)
+
+
+def observe_incompletely(observe, numbers, *arguments):
+    number = next(numbers)
+    return observe(*arguments, is_complete=number < 8 or bool(number % 3))
+
+
+@pytest.mark.parametrize("change", [{"promises": "sequential"}, {"survives_first_start_crash": False}, {}])
+def test_a_promise_that_the_adapter_has_withdrawn_is_not_rechecked(play, monkeypatch, change):
+    play(COMMIT_A, first_run, every_other_run)
+    stored = SimpleNamespace(plan=replace(Plan(faults=("partition",)), **change))
+    monkeypatch.setattr("splitbrain.harness.campaigns.rechecks.try_read_stored_run", lambda _: stored)
+    assert play(COMMIT_B, rechecks=every_other_run).outcome == ("pass" if change else "violation")

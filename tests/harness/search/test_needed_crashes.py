@@ -12,6 +12,7 @@ from splitbrain.harness.diagnosis.observation import Observation, Sighting
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_log_file import read_run_log
+from splitbrain.harness.search.avoidance import collect_avoided
 from splitbrain.harness.search.history import FailedCrashPoint, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.search.history_file import save_tried_fault_counts
 from splitbrain.harness.util.progress import SilentProgress
@@ -77,3 +78,11 @@ def test_a_real_run_spares_the_first_start(tmp_path, is_spared):
     log = read_run_log(Path(run_plan(plan, SilentProgress(), report=False, known=[MARK]).run))
     assert any(visit.phase is NodePhase.FIRST_START for visit in log.faults.crash_visits) != is_spared
     assert any("a kill during the first start" in caveat for caveat in log.caveats) == is_spared
+
+
+def test_a_run_that_spares_a_crash_vouches_for_no_failure_that_needs_a_kill():
+    plans = steer_cycle(FIRST_START)
+    assert {(plan.spared_crashes.first_start, collect_avoided(plan).faults) for plan in plans} == {
+        (True, ("kill",)),
+        (False, ()),
+    }
