@@ -166,6 +166,8 @@ class FailureState(NamedTuple):
     def count_tonight(self) -> str:
         """Returns a text such as "8 of 8 runs (partition)", with what tells these runs from the night's others."""
         tonight = self.tonight
+        if tonight and not self.life.nights[-1].combinations:  # The first releases have not stored them.
+            return format_count(self.group.runs, "run")
         own = {each.combination for each in tonight if not each.runs.recheck}
         others = {each.combination for each in self.life.nights[-1].combinations if not each.recheck} - own
         if not own or not others:
