@@ -55,6 +55,7 @@ from splitbrain.harness.util.text import format_count
 
 # The probabilities of a suspect at which its confirmation begins and is given up. Clean builds can take long.
 CONFIRMATION_START, CONFIRMATION_START_AFTER_REUSE, CONFIRMATION_STOP = 0.6, 0.9, 0.3
+MAX_BATCHES_TO_COMPARE_ENDS = 12  # on each end
 
 
 class FailureSearchSpec(NamedTuple):
@@ -99,6 +100,10 @@ class FailureSearch(Search):
 
     def compute_probabilities(self) -> Probabilities:
         return self._estimate.probabilities
+
+    @property
+    def is_finished(self) -> bool:
+        return super().is_finished and not self._choose_end_to_compare()
 
     @property
     def is_failure_missing(self) -> bool:
@@ -166,8 +171,8 @@ class FailureSearch(Search):
         answer = replace(
             conclusion.answer, former_signatures=evidence.former_signatures, other_forms=evidence.other_forms
         )
-        is_unchanged = good.outputs_digest and good.outputs_digest == bad.outputs_digest
-        if (good.failures and not self._may_fail_anywhere) or (is_unchanged and good.trials and bad.failures):
+        is_unchanged = self._are_ends_identical and good.trials and bad.failures
+        if (good.failures and not self._may_fail_anywhere) or is_unchanged:
             return Conclusion(BisectionState.OLDER, answer=answer)
         if good.is_excluded:
             return self._explain_skipped_end(0)
@@ -211,6 +216,11 @@ class FailureSearch(Search):
         return self._spec.may_fail_anywhere or self.state.follows_rise
 
     @property
+    def _are_ends_identical(self) -> bool:
+        digest = self.commits[0].outputs_digest
+        return bool(digest) and digest == self.commits[-1].outputs_digest
+
+    @property
     def _has_reused_builds(self) -> bool:
         return any(trial.is_reused for commit in self.commits for trial in commit.trials)
 
@@ -240,6 +250,8 @@ class FailureSearch(Search):
         return rank_reproducers(reproducers, self._evidence, probabilities, self.state.confirmation, pending)
 
     def _choose_batch(self, pending: Sequence[Step]) -> tuple[int, Reproducer]:
+        if batch := self._choose_end_to_compare(pending):
+            return batch
         under_way = [step.reproducer for step in pending]
         ranked = self._rank(self._list_usable(), under_way)
         proven = self._list_proven(ranked)
@@ -258,6 +270,19 @@ class FailureSearch(Search):
         reproducers = {index: (self._list_proven(each) or proven)[0] for index, each in fitting.items()}
         index = self._estimate.choose_commit(reproducers, [step.commit_index for step in pending])
         return self._prepare_batch(index, fitting[index])
+
+    def _choose_end_to_compare(self, pending: Sequence[Step] = ()) -> tuple[int, Reproducer] | None:
+        """A single failure of the good end shows that the bug is older, but not whether it was far rarer there."""
+        good = self.commits[0]
+        if good.failures != 1 or good.is_excluded or self._may_fail_anywhere or self._are_ends_identical:
+            return None
+        for reproducer in self._list_usable(0, self.bad_end):
+            tallies = self._evidence.get_tallies(reproducer.name)
+            batches = {index: tallies[index].runs // reproducer.batch_size for index in (0, self.bad_end)}
+            if tallies[0].failures and min(batches.values()) < MAX_BATCHES_TO_COMPARE_ENDS:
+                under_way = Counter(step.commit_index for step in pending)
+                return min(batches, key=lambda index: batches[index] + under_way[index]), reproducer
+        return None
 
     def _prepare_batch(self, index: int, fitting: Sequence[Reproducer]) -> tuple[int, Reproducer]:
         """Returns a batch on the bad end instead, if the reproducer has to fail more before its passes can count."""

@@ -164,7 +164,7 @@ class NightSearch:
             reason = "; ".join(filter(None, [describe_doubt(search.compute_probabilities()), UNFINISHED_REASON]))
         elif state == BisectionState.UNFINISHED:
             state, reason = BisectionState.IMPOSSIBLE, f"{format_count(search.run_count, 'run')} did not decide it"
-        elif has_runs_left and not search.is_finished:  # It is inside a merge.
+        elif has_runs_left and remembered.merge and not search.is_finished:
             reason += f"; {UNFINISHED_REASON}"
         if search.is_finished or not has_runs_left:  # Every later night repeats the record, and needs only the counts.
             commits = [replace(commit, trials=[]) for commit in commits]

@@ -181,6 +181,19 @@ def test_early_failure_of_the_good_end_does_not_hide_a_rise(period, state):
     assert finish(search).conclude().state == state
 
 
+@pytest.mark.parametrize(
+    "good_period, bad_period, state, most_runs",
+    [(20, 2, BisectionState.FOUND, 300), (1, 1, BisectionState.OLDER, 3), (20, 20, BisectionState.OLDER, 24)],
+)
+def test_ends_are_compared_if_the_first_run_of_the_good_end_fails(good_period, bad_period, state, most_runs):
+    search = make_search(script(fail_every_nth(lambda index: bad_period if index >= 20 else good_period)))
+    record(search, 30, make_run(LOST))
+    record(search, 0, make_run(LOST))
+    assert search.conclude().state == BisectionState.OLDER
+    assert finish(search).conclude().state == state
+    assert search.run_count <= most_runs
+
+
 @pytest.mark.parametrize("error, passes", [(0.01, 22), (0.001, 44)])
 def test_parent_of_a_commit_that_always_fails_gets_no_more_runs_than_a_tenth_of_that_rate_needs(error, passes):
     assert bisect(fail_from(12), error=error).conclude().answer.confirmation.parent_runs == passes
