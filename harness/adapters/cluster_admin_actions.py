@@ -193,7 +193,13 @@ class ClusterOperator:
         return failpoints
 
     def find_unsupported_reason(
-        self, fault_type: str, methods: Collection[str], probe: Callable[[str], bool], contract: str
+        self,
+        fault_type: str,
+        methods: Collection[str],
+        probe: Callable[[str], bool],
+        contract: str,
+        *,
+        needs_leader: bool = True,
     ) -> str | None:
         """Tests whether this store supports a type of fault, such as membership changes. Returns None if it does.
 
@@ -204,9 +210,15 @@ class ClusterOperator:
             methods: the adapter methods that the fault needs.
             probe: sends a harmless request to the given leader, and returns whether the response was as expected.
             contract: a description of the expected response, for the message.
+            needs_leader: if false, and the adapter does not know the leader, any node may take the request.
         """
         if missing := set(methods) - self._methods:
             return f"the adapter of this store has no method {' or '.join(sorted(missing))}"
+        if not self.can("is_leader"):
+            if needs_leader:
+                return "the adapter of this store has no method is_leader"
+            reason = f"no node takes the requests of {fault_type} faults: {contract}"
+            return None if any(map(probe, self.nodes)) else "; ".join([reason, *self.recent_errors(methods)])
         deadline = time.monotonic() + OPERATOR_TIMEOUT_SECONDS
         # The test request must go to the leader. The nodes may have just started, so wait for them to elect one.
         while (leader_and_term := self.find_leader()) is None:

@@ -38,7 +38,8 @@ LogPosition = Mapping[str, int]
 
 def _snapshot_unsupported_reason(ctx: FaultContext) -> str | None:
     contract = "take_snapshot must return True"
-    return ctx.admin.find_unsupported_reason("snapshot", SNAPSHOT_METHODS, ctx.admin.take_snapshot, contract)
+    probe = ctx.admin.take_snapshot
+    return ctx.admin.find_unsupported_reason("snapshot", SNAPSHOT_METHODS, probe, contract, needs_leader=False)
 
 
 def _has_new_snapshot(position: LogPosition, initial: LogPosition) -> bool:

@@ -66,6 +66,17 @@ def test_fault_is_unsupported_if_the_adapter_lacks_its_methods(fake_nodes):
     assert reason == "the adapter of this store has no method position or take_snapshot"
 
 
+def test_only_snapshots_do_without_is_leader(fake_nodes):
+    def call_adapter(node, method, *_):
+        assert method != "is_leader"
+        return node == NODES[-1]
+
+    operator = ClusterOperator(NODES, {"take_snapshot", "position", "transfer_leadership"}, call_adapter)
+    nemesis = Nemesis(fake_nodes.context_with(operator), print, pytest.fail)
+    assert nemesis.unsupported_reason("snapshot") is None
+    assert nemesis.unsupported_reason("transfer") == "the adapter of this store has no method is_leader"
+
+
 def test_support_check_for_transfers_waits_for_the_first_election(fake_nodes):
     poll_numbers = itertools.count()
 
