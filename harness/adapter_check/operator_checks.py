@@ -152,8 +152,8 @@ def check_snapshot(fixture: CheckFixture, collector: FindingCollector) -> None:
 
     def has_snapshot() -> bool:
         request_snapshots()
-        positions = operator.call_on_all_nodes("position")
-        return any(positions[node]["snapshot"] >= initial[node]["applied"] for node in positions.keys() & initial)
+        applied = max(each["applied"] for each in initial.values())  # A follower may have applied nothing yet.
+        return any(each["snapshot"] >= applied for each in operator.call_on_all_nodes("position").values())
 
     has_positions = fixture.has_methods("position") and requests.repeat_until(
         fetch_initial_positions, "position", "returns None on every node"

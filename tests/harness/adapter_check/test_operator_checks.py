@@ -61,6 +61,11 @@ class Broken(Store):
 class Refusing(Store):
     def take_snapshot(self, node):
         raise OSError("busy")
+
+
+class Idle(Store):
+    def position(self, node):
+        return Position(applied=int(node.name == "n1"), snapshot=0, first=1)
 """
 
 
@@ -106,6 +111,12 @@ def test_a_refusal_may_be_the_fault_of_the_store(file, monkeypatch):
     result = check_requests(f"{file}:Refusing", 1)
     assert not result.findings
     assert "take_snapshot" in {warning.method for warning in result.warnings}
+
+
+@pytest.mark.slow
+def test_a_node_that_has_applied_nothing_does_not_show_that_snapshots_work(file, monkeypatch):
+    monkeypatch.setattr(operator_checks, "OPERATOR_TIMEOUT_SECONDS", 1.0)
+    assert "take_snapshot" in {warning.method for warning in check_requests(f"{file}:Idle", 2).warnings}
 
 
 def test_the_check_before_a_run_sends_no_requests(file):
