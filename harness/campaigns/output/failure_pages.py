@@ -64,7 +64,7 @@ def _list_shrunk(failure: FailureState) -> list[GroupSummary]:
 def _render_page(results: Path, folder: Path, campaign: str, failures: list[FailureState]) -> str:
     failure, *others = failures
     life, group, night = failure.life, failure.group, failure.period.last.night
-    steps = suggest_steps(results / night.folder, failure)
+    steps = suggest_steps(results / (life.nights[-1] if failure.state is State.GONE else night).folder, failure)
     if reproducer := _find_reproducer(results, failure):
         steps = [*(step for step in steps if not step.is_replay), reproducer.step]
     return render_html_page(

@@ -307,8 +307,11 @@ def test_failure_with_a_likely_suspect_leads_a_more_frequent_one(tmp_path):
 
 def test_one_command_marks_all_failures_that_are_gone(tmp_path):
     groups = summarize_failure_groups(play_night(tmp_path, COMMIT_A, THREE_FAILURES * 4, runs=12))
-    (step,) = build_overview(play_night(tmp_path, COMMIT_B, runs=30)).lead.steps
+    report = play_night(tmp_path, COMMIT_B, runs=30)
+    (step,) = build_overview(report).lead.steps
     assert set(step.command.rpartition(" --fixed ")[2].split(",")) == {group.id for group in groups}
+    page = tmp_path / f"results/nightly+failures/{groups[0].id}.html"
+    assert f"{report.folder.name} --fixed" in page.read_text()
 
 
 @pytest.mark.parametrize("failures, has_warning", [(18, True), (2, False)])
