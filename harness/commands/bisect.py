@@ -195,6 +195,7 @@ def _bisect_failure(good: str, bad: str, run: str, cluster: str, error: float, j
     if stored := find_stored_search(source, cluster):
         runs = format_count(stored.bisection.runs, "run")
         progress.print_message(f"continuing the bisection of {stored.folder.name}, which has had {runs}")
+        progress.print_message("the answer appears only here: that night's pages stay as they are")
         if (commits[0].commit, history.repository.resolve_commit(bad)) != (stored.bisection.good, stored.bisection.bad):
             stored = stored.change_range(commits)
         search = stored.resume(spec, out.absolute(), progress)

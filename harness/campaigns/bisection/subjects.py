@@ -182,7 +182,9 @@ class SubjectFinder:
             counts = (0, 0) if bucket.is_from_experiment else (min(bucket.runs, runs), runs)
             if may_replay and (cell.scenario or cell.regression) and (source := cell.scenario or example.run):
                 name = f"scenario {cell.scenario}" if cell.scenario else f"regression of seed {cell.all_seeds[0]}"
-                offered[name] = StoredReproducer(source, *counts)
+                replayed = Path(offered[REPLAY].scenario).name if REPLAY in offered else None
+                is_same_replay = cell.recheck and Path(cell.recheck.run).name == replayed
+                offered[REPLAY if is_same_replay else name] = StoredReproducer(source, *counts)
             if bucket.cell == subject.cell and not cell.scenario:
                 if may_replay and example.scenario and example.is_primary:  # It has only the first failure of its run.
                     offered[SHRUNK_SCENARIO] = StoredReproducer(example.scenario)

@@ -74,6 +74,7 @@ class Project:
         self.first_bad = 6
         self.signature = LOST
         self.replays_fail = True
+        self.with_rechecks = False
         self.broken: set[str] = set()  # the commits that do not build
         self.now = 0.0
         self.bisected: list[str] = []  # the kind of each run
@@ -125,6 +126,8 @@ class Project:
             record = fake(plan, progress, argv)
             scenario = replace(generate_scenario(plan), failure=FailedCheck("history", "register"), signature=LOST)
             Path(record.run, "scenario.json").write_bytes(encode_scenario(scenario))
+            if self.with_rechecks:
+                Path(record.run, "schedule.json").write_text("{}")
             identity = BuildIdentity(commit=self.commits[head], dirty=dirty)
             return replace(record, wall_seconds=RUN_SECONDS, build_identity=identity)
 
@@ -397,6 +400,14 @@ def test_bisect_continues_no_bisection_of_another_failure_nor_one_without_eviden
     write_bisections(project.report.folder, [replace(first, **change)])
     result = project.bisect_by_hand(first.good, first.bad, project.report.folder / first.scenario)
     assert result.runs == len(project.bisected)
+
+
+def test_rechecks_of_the_example_count_for_its_replay_and_are_no_further_reproducer(project):
+    project.with_rechecks = True
+    project.play(0)
+    (bisection,) = project.play(12, 20, time="6h")
+    assert bisection.reproducers.keys() == {"replay", "fresh seeds"}
+    assert bisection.reproducers["replay"].failures == 5
 
 
 STALE, REFUSAL = "stale-read/deposed-leader", "stale-refusal"
