@@ -190,9 +190,9 @@ class SubjectFinder:
                     offered[SHRUNK_SCENARIO] = StoredReproducer(example.scenario)
                 if may_replay and example.run:
                     offered[REPLAY] = StoredReproducer(example.run)
-                records = results.records_by_cell[bucket.cell] if cell.plan.varies_settings else ()
-                seconds = median_low([record.load_seconds for record in records if record.load_seconds] or [0.0])
-                offered[FRESH_SEEDS] = StoredReproducer("", *counts, seconds)
+                offered[FRESH_SEEDS] = _offer_fresh_seeds(results, subject.cell, counts)
+            elif cell.recheck and cell.recheck.cell == subject.cell:
+                offered.setdefault(FRESH_SEEDS, _offer_fresh_seeds(results, subject.cell, (0, 0)))
         added = {name: source for name, source in offered.items() if name not in subject.reproducers}
         return subject._replace(reproducers={**subject.reproducers, **added})
 
@@ -243,27 +243,29 @@ class SubjectFinder:
             status = GroupStatus.RISEN
         impossible = None
         for bucket in buckets:
-            cell = self._metadata.cells[bucket.cell]
+            recheck = self._metadata.cells[bucket.cell].recheck
+            index = recheck.cell if recheck else bucket.cell  # No earlier build has had that recheck.
+            cell = self._metadata.cells[index]
             if (history := self.open_history(cell)) is None:
                 continue
             bisection = Bisection(
                 BisectionState.UNFINISHED,
-                self._combinations[bucket.cell],
+                self._combinations[index],
                 bucket.signature,
                 status=status,
                 known=() if status == GroupStatus.RISEN else _list_known_look_alikes(known, bucket.signature, cell),
                 is_unexplained=bucket.is_unexplained,
             )
             try:
-                runs, earlier = self._count_builds(bucket.cell, failure, history)
+                runs, earlier = self._count_builds(index, failure, history)
                 good_end = find_good_end(runs, earlier, status)
                 if good_end is None:
                     raise UsageError(NO_GOOD_BUILD_REASON)
                 bisection = _add_range(bisection, history, good_end, runs.commit)
             except (UsageError, ClusterError) as error:
-                impossible = impossible or Subject(_make_impossible(bisection, error), bucket.cell)
+                impossible = impossible or Subject(_make_impossible(bisection, error), index)
                 continue
-            return Subject(replace(bisection, rate=runs.least_rate), bucket.cell)
+            return Subject(replace(bisection, rate=runs.least_rate), index)
         return impossible
 
     def _count_builds(
@@ -271,7 +273,8 @@ class SubjectFinder:
     ) -> tuple[BuildRuns, Iterator[BuildRuns]]:
         """Returns the combination's runs tonight, and those on its ancestors since the failure's previous period."""
         period, combination = failure.period, self._combinations[cell_index]
-        runs = max((each for each in failure.tonight if each.combination == combination), key=attrgetter("failed"))
+        night_count = len(failure.life.nights)
+        runs = max(period.select(night_count - 2, night_count, [combination]), key=attrgetter("failed"))
         bad = self._require_commit(cell_index, history, runs.build)
 
         def list_earlier_builds() -> Iterator[BuildRuns]:
@@ -282,7 +285,7 @@ class SubjectFinder:
                         commit if history.has_changed(commit, bad) else bad, each.failed, each.able_anywhere
                     )
 
-        # Only an experiment may have met the failure.
+        # Only an experiment or a recheck may have met the failure.
         return BuildRuns(bad, max(1, runs.failed), max(1, runs.able_anywhere)), list_earlier_builds()
 
     def _require_commit(self, cell_index: int, history: StoreHistory, identity: BuildIdentity) -> str:
@@ -321,6 +324,12 @@ class SubjectFinder:
             if is_same and folder in last_night and parse_performance_limits(earlier.limit).items() & limits.items():
                 return subject
         return Subject(bisection, cell_index)
+
+
+def _offer_fresh_seeds(results: CampaignResults, cell_index: int, counts: tuple[int, int]) -> StoredReproducer:
+    records = results.records_by_cell[cell_index] if results.cells[cell_index].plan.varies_settings else ()
+    seconds = median_low([record.load_seconds for record in records if record.load_seconds] or [0.0])
+    return StoredReproducer("", *counts, seconds)
 
 
 def _share_bisections(rows: Sequence[_Row]) -> list[Subject]:

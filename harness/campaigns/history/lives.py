@@ -190,6 +190,9 @@ def _list_bisections(results: Path, nights: Sequence[CampaignSummary]) -> list[S
 
 def _find_subject(periods: Iterable[Period], stored: StoredBisection) -> Period | None:
     """Of several periods that were seen when it began, a bisection is for the newest."""
-    place = stored.first_night, stored.bisection.combination
-    seen = (each for each in periods if any((one.number, one.combination) == place for one in each.sightings))
+
+    def is_its_sighting(runs: NightRuns) -> bool:
+        return runs.number == stored.first_night and stored.bisection.combination in {runs.combination, runs.origin}
+
+    seen = (each for each in periods if any(map(is_its_sighting, each.sightings)))
     return next(reversed(list(seen)), None)

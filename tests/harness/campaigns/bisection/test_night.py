@@ -410,6 +410,17 @@ def test_rechecks_of_the_example_count_for_its_replay_and_are_no_further_reprodu
     assert bisection.reproducers["replay"].failures == 5
 
 
+def test_failure_that_only_rechecks_have_met_is_bisected_in_the_combination_of_their_run(project):
+    project.with_rechecks = True
+    project.play(0)
+    other = "invented-value"
+    bisections = project.play(12, [*[[other]] * 6, *[[other, LOST]] * 5], time="6h")
+    (bisection,) = (each for each in bisections if each.signature == LOST)
+    assert project.find_culprit([bisection]) == project.first_bad
+    assert "fresh seeds" in bisection.reproducers
+    assert bisection in [each.bisection for each in list_night_failures(project.report)]
+
+
 STALE, REFUSAL = "stale-read/deposed-leader", "stale-refusal"
 
 
