@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from splitbrain.harness.campaigns.bisection.bisected_failure import is_same_signature, may_be_same
-from splitbrain.harness.campaigns.bisection.record import CommitEvidence, Trial
+from splitbrain.harness.campaigns.bisection.record import CommitEvidence, SearchState, Trial
 from splitbrain.harness.campaigns.bisection.renames import are_similar, is_crash
 from splitbrain.harness.campaigns.bisection.search import MAX_UNSTARTED_RUNS
 from splitbrain.harness.diagnosis.signatures import parse_signature
@@ -74,10 +74,10 @@ def sum_tallies(tallies: Iterable[Tally]) -> Tally:
 
 class FailureEvidence:
     def __init__(
-        self, commits: Sequence[CommitEvidence], signatures: Sequence[str], is_renamed: IsRenamed, *, with_forms: bool
+        self, commits: Sequence[CommitEvidence], own_signature: str, state: SearchState, is_renamed: IsRenamed
     ) -> None:
-        """`signatures` are the failure's own, and then the former ones that are known."""
         self._commits = commits
+        self._risen_forms = state.risen_forms
         self._is_renamed = is_renamed
         self._sightings: dict[str, list[int]] = defaultdict(list)  # the commits, by signature
         # By reproducer and commit: how many runs had each fault.
@@ -87,8 +87,9 @@ class FailureEvidence:
                 self._sightings[signature].append(index)
             for trial in commit.trials:
                 self._effects[trial.reproducer][index].update(dict.fromkeys(trial.effects, trial.count))
-        self._signatures = self._trace_signatures(list(signatures))
-        self.other_forms = tuple(sorted(filter(self._is_other_form, self._sightings))) if with_forms else ()
+        self._signatures = self._trace_signatures([own_signature, *state.former_signatures])
+        forms = filter(self._is_other_form, self._sightings)
+        self.other_forms = () if state.ignores_other_forms else tuple(sorted(forms))
         self._fault_shares = self._measure_faults_of_failures()
         trials = (trial for commit in commits for trial in commit.trials)
         self._companions = {name for trial in trials if self.has_failure(trial) for name in trial.signatures}
@@ -187,8 +188,9 @@ class FailureEvidence:
         return signatures
 
     def _may_be_failure(self, signature: str) -> bool:
-        """A related anomaly that the good end has too is an older bug."""
-        return may_be_same(self._signatures[0], signature) and not self.is_at_good_end(signature)
+        """A related anomaly that the good end has too is an older bug, unless it was part of the failure's rise."""
+        is_older = self.is_at_good_end(signature) and signature not in self._risen_forms
+        return may_be_same(self._signatures[0], signature) and not is_older
 
     def _may_hide_failure(self, signature: str) -> bool:
         is_exit = parse_signature(signature).rule in {Check.EXIT, Check.ASSERTION}

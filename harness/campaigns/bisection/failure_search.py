@@ -358,13 +358,14 @@ class FailureSearch(Search):
         self._update_confirmation()
         if self._seeks_rise and self._is_suspect_confirmed():
             self.state.rise, self.state.confirmation = self.state.confirmation, None
+            self.state.risen_forms = self._evidence.other_forms
             return [*remarks, "the suspect made the failure frequent: searching for its origin", *self._update()]
         if self.state.merge is None:
             names = (each.name for each in self.reproducers)
             self.state.jump = confirming.find_jump(self.commits, self._evidence, names, self.state.jump)
         if self._has_reused_builds and self._is_reuse_in_doubt():
             self.state.needs_clean_builds, self.state.follows_rise, self.state.confirmation = True, False, None
-            self.state.rise = None
+            self.state.rise, self.state.risen_forms = None, ()
             self.commits = separate_twins(self.commits)
             for commit in self.commits:
                 commit.trials = [trial for trial in commit.trials if not trial.is_reused]
@@ -384,10 +385,7 @@ class FailureSearch(Search):
         return bool(is_likely and confirmation and confirming.does_hold(confirmation, self._error))
 
     def _judge_trials(self) -> None:
-        signatures = (self.target.failure.signature, *self.state.former_signatures)
-        self._evidence = FailureEvidence(
-            self.commits, signatures, self._spec.is_renamed, with_forms=not self.state.ignores_other_forms
-        )
+        self._evidence = FailureEvidence(self.commits, self.target.failure.signature, self.state, self._spec.is_renamed)
 
     def _weigh_evidence(self) -> None:
         self._judge_trials()

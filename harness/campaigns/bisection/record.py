@@ -91,6 +91,7 @@ class SearchState(msgspec.Struct, omit_defaults=True):
     merge: Conclusion | None = None  # the answer so far, while the search is inside that merge
     jump: Jump | None = None
     rise: Confirmation | None = None  # of the commit that made the failure frequent, while its origin is sought
+    risen_forms: tuple[str, ...] = ()  # the other forms that were part of that rise
 
 
 class Bisection(msgspec.Struct, frozen=True):

@@ -173,6 +173,22 @@ def test_rise_is_confirmed_before_its_origin_is_sought(origin, culprit):
     assert search.conclude().answer.is_rise == (culprit == 20)
 
 
+def test_confirmed_rise_stays_if_the_good_end_has_the_vaguer_form_too():
+    def run_commit(index):
+        runs[index] += 1
+        if index >= 20:
+            return make_run("stale-or-lost" if runs[index] % 8 else LOST)
+        return make_run() if runs[index] % 30 else make_run("stale-or-lost")
+
+    runs = Counter()
+    search = make_search(script(run_commit))
+    record(search, 30, *[make_run("stale-or-lost")] * 4)
+    record(search, 15, *[make_run()] * 14, make_run("stale-or-lost"))
+    FailureRunner(search, QueuePool(search.reproducers), SilentProgress()).run_search(lambda _: not search.state.rise)
+    record(search, 0, make_run("stale-or-lost"))
+    assert summarize_search(finish(search)).message.startswith("20 (Change 20) made the failure more frequent")
+
+
 @pytest.mark.parametrize("period, state", [(1, BisectionState.FOUND), (6, BisectionState.OLDER)])
 def test_early_failure_of_the_good_end_does_not_hide_a_rise(period, state):
     search = make_search(script(fail_every_nth(lambda index: period if index >= 20 else 6)))
