@@ -78,6 +78,7 @@ class StoredReproducer(msgspec.Struct, frozen=True, omit_defaults=True):
     failures: int = 0  # in the campaign's own runs
     runs: int = 0
     seconds: float = 0.0  # of fresh seeds, if the night has fitted their length to the store
+    failure_times_ns: tuple[int, ...] = ()  # in the campaign's runs of the scenario, so that replays can be cut at once
 
 
 class SearchState(msgspec.Struct, omit_defaults=True):

@@ -48,8 +48,7 @@ class StoredSearch(NamedTuple):
         spec = spec._replace(
             older_prior=OLDER_PRIOR, usual_rate=bisection.rate, may_fail_anywhere=bisection.may_fail_anywhere
         )
-        signature = bisection.signature.removeprefix(Target.of(self.cell.plan).prefix)
-        target = BisectedFailure(Failure(signature, is_unexplained=bisection.is_unexplained), bisection.known)
+        target = make_target(bisection, self.cell)
         return FailureSearch(bisection.commits, target, reproducers, spec, bisection.runs, bisection.search)
 
     def _make_reproducer(self, name: str, out: Path, progress: ProgressReporter) -> Reproducer:
@@ -59,7 +58,15 @@ class StoredSearch(NamedTuple):
             plan = replace(self.cell.make_plan_for_seed(plan.seed, str(out)), seconds=stored.seconds or plan.seconds)
             return FreshSeeds(plan, counts, keeps_passes=False)
         source = load_run_or_scenario_to_replay(out, str(self.folder / stored.scenario))
-        return make_replays(name, source, plan.cluster, out, progress, counts, keeps_passes=False)
+        replays = make_replays(name, source, plan.cluster, out, progress, counts, keeps_passes=False)
+        for failed_ns in stored.failure_times_ns:
+            replays.learn(failed_ns, is_complete=True)
+        return replays
+
+
+def make_target(bisection: Bisection, cell: Cell) -> BisectedFailure:
+    signature = bisection.signature.removeprefix(Target.of(cell.plan).prefix)
+    return BisectedFailure(Failure(signature, is_unexplained=bisection.is_unexplained), bisection.known)
 
 
 def find_stored_search(source: ReplaySource, cluster: str) -> StoredSearch | None:

@@ -38,6 +38,7 @@ from splitbrain.harness.campaigns.bisection.renames import are_similar
 from splitbrain.harness.campaigns.bisection.reproducers import FRESH_SEEDS, REPLAY
 from splitbrain.harness.campaigns.bisection.slowdown_search import format_limits
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
+from splitbrain.harness.campaigns.bisection.stored_search import make_target
 from splitbrain.harness.campaigns.commit_log import CommitLog, name_revision
 from splitbrain.harness.campaigns.compare.comparison_result import LimitStatus, check_ratio_against_limit
 from splitbrain.harness.campaigns.compare.metrics import METRICS
@@ -184,7 +185,10 @@ class SubjectFinder:
                 name = f"scenario {cell.scenario}" if cell.scenario else f"regression of seed {cell.all_seeds[0]}"
                 replayed = Path(offered[REPLAY].scenario).name if REPLAY in offered else None
                 is_same_replay = cell.recheck and Path(cell.recheck.run).name == replayed
-                offered[REPLAY if is_same_replay else name] = StoredReproducer(source, *counts)
+                times = map(make_target(bisection, cell).find_time_ns, results.records_by_cell[bucket.cell])
+                offered[REPLAY if is_same_replay else name] = StoredReproducer(
+                    source, *counts, failure_times_ns=tuple(each for each in times if each is not None)
+                )
             if bucket.cell == subject.cell and not cell.scenario:
                 if may_replay and example.scenario and example.is_primary:  # It has only the first failure of its run.
                     offered[SHRUNK_SCENARIO] = StoredReproducer(example.scenario)

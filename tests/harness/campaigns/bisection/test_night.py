@@ -407,7 +407,7 @@ def test_rechecks_of_the_example_count_for_its_replay_and_are_no_further_reprodu
     project.play(0)
     (bisection,) = project.play(12, 20, time="6h")
     assert bisection.reproducers.keys() == {"replay", "fresh seeds"}
-    assert bisection.reproducers["replay"].failures == 5
+    assert bisection.reproducers["replay"].failures == len(bisection.reproducers["replay"].failure_times_ns) == 5
 
 
 def test_failure_that_only_rechecks_have_met_is_bisected_in_the_combination_of_their_run(project):
