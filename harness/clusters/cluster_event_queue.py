@@ -51,6 +51,10 @@ class ReportQueue:
         self._errors.append(error)
         os.eventfd_write(self._wakeup_fd, 1)
 
+    def raise_reported_error(self) -> None:
+        if self._errors:
+            raise self._errors.popleft()
+
     def watch_fd(self, fd: int, read: Callable[[], object]) -> Callable[[], object]:
         """Registers a callback: `poll` calls `read` whenever `fd` is readable, until `read` returns False.
 
@@ -76,8 +80,7 @@ class ReportQueue:
             for fd in readable_fds:
                 if not self._readers[fd]():
                     del self._readers[fd]
-            if self._errors:
-                raise self._errors.popleft()
+            self.raise_reported_error()
             if self._reports or self.now() >= until_ns:
                 return [self._reports.popleft() for _ in range(len(self._reports))]
 

@@ -40,11 +40,13 @@ class NodeStartup:
         topology: Topology,
         capabilities: AdapterCapabilities,
         backend: ClusterBackend,
+        raise_reported_error: Callable[[], None],
     ) -> None:
         self._nodes = nodes
         self._topology = topology
         self._capabilities = capabilities
         self._backend = backend
+        self._raise_reported_error = raise_reported_error
         self._timeout_scale = max(1.0, capabilities.time_scale)
         # For each node that is not ready yet, this dict says what its last readiness check has returned.
         self._readiness_problems: dict[str, str] = {}
@@ -135,6 +137,7 @@ class NodeStartup:
             if self._unexpected_exit_statuses:
                 name = next(iter(self._unexpected_exit_statuses))
                 raise self._build_not_serving_error(name, f"exited with {self._unexpected_exit_statuses[name]}")
+            self._raise_reported_error()  # The thread that would notice a start or an exit may have failed.
             pending = [name for name, node in self._nodes.items() if node.start_count and not node.is_serving]
             if pending and time.monotonic() > deadline:
                 raise self._build_not_serving_error(pending[0], self._describe_slow_start(pending[0], timeout_seconds))

@@ -200,7 +200,9 @@ class RealCluster:
         for node in self.nodes.values():
             node.before_restart = self._report_cut_crash
         self._worker_crashes = WorkerCrashMonitor(self.nodes.values(), self._report_worker_crash)
-        self._startup = NodeStartup(self.nodes, self.topology, self.adapter.capabilities, self.backend)
+        self._startup = NodeStartup(
+            self.nodes, self.topology, self.adapter.capabilities, self.backend, self._reports.raise_reported_error
+        )
         if self.backend.starts_nodes:
             budget = compute_budget(self.backend.folder)
             self._watchdog = Watchdog(self.nodes, self.backend, budget, self._abort)

@@ -12,8 +12,10 @@ import ast
 import os
 import re
 import subprocess
+import threading
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -24,6 +26,10 @@ DEMANGLER = "c++filt"
 DEMANGLER_TIMEOUT_SECONDS = 5.0
 # A symbol's version, or what a compiler appends to its copies and parts of a function.
 SYMBOL_SUFFIX = re.compile(r"@.*|\.(cold|constprop|isra|llvm|localalias|lto_priv|part|__uniq)(\.\w+)*$")
+
+_PARSER_LOCK = (
+    threading.Lock()
+)  # Python 3.11.5 to 3.12.1 raise SystemError if two threads parse (CPython issue 106905).
 
 
 class WorkerCrash(msgspec.Struct, frozen=True):
@@ -57,7 +63,7 @@ class StackFile(msgspec.Struct, frozen=True):
         crashes = []
         for line in lines:
             with suppress(SyntaxError, TypeError, ValueError):  # The node can write to this file.
-                crash = msgspec.convert(ast.literal_eval(line.decode()), WorkerCrash)
+                crash = msgspec.convert(_parse_line(line.decode()), WorkerCrash)
                 crashes.append(WorkerCrash(crash.status, _demangle_stack(crash.stack)))
         return crashes, offset + sum(len(line) + 1 for line in lines)
 
@@ -68,7 +74,7 @@ class StackFile(msgspec.Struct, frozen=True):
         fields = {"frames": [], "missing": "the node's init process could not save it"}
         for line in self._read_lines():
             with suppress(SyntaxError, TypeError, ValueError):  # It may be cut short.
-                fields.update(ast.literal_eval(line))
+                fields.update(_parse_line(line))
         try:
             return _demangle_stack(msgspec.convert(fields, NativeStack))
         except msgspec.ValidationError as error:
@@ -79,6 +85,11 @@ class StackFile(msgspec.Struct, frozen=True):
             return self.path.read_text(encoding="ascii", errors="replace").splitlines()
         except FileNotFoundError:
             return []
+
+
+def _parse_line(line: str) -> Any:
+    with _PARSER_LOCK:
+        return ast.literal_eval(line)
 
 
 def _demangle_stack(stack: NativeStack) -> NativeStack:

@@ -1,10 +1,12 @@
 """Crashes a native store in each type of cluster, and reads the stacks in the exit events."""
 
+import gc
 import os
 import re
 import secrets
 import signal
 import tarfile
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -12,11 +14,14 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent
+from splitbrain.harness.clusters import real_cluster
 from splitbrain.harness.containers.images import import_rootfs_as_image
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function
 from splitbrain.harness.stacks.ptrace import read_status
+from splitbrain.harness.stacks.stack_file import StackFile
+from splitbrain.harness.util.threads import map_in_threads
 from tests.support.harness.crashing_program import build_crashing_program, needs_elfutils
 from tests.support.harness.local_clusters import ClusterObserver
 from tests.support.harness.real_time_polling import wait_until
@@ -174,3 +179,28 @@ def test_nodes_are_asked_for_rusts_backtraces(program, tmp_path, monkeypatch, ow
     with open_cluster(tmp_path, write_adapter(tmp_path, define_command(program))) as cluster:
         (pid,) = cluster.nodes["n1"].runtime.process_ids()
         assert b"RUST_BACKTRACE=" + expected in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+
+
+def test_error_of_the_harness_is_not_taken_for_a_slow_start(program, tmp_path, monkeypatch):
+    def fail(_fields):
+        raise RuntimeError("the crash could not be read")
+
+    monkeypatch.setattr(real_cluster, "attach_crash", fail)
+    with pytest.raises(RuntimeError, match="the crash could not be read"):
+        open_cluster(tmp_path, write_adapter(tmp_path, define_command(program, "append")))
+
+
+def test_threads_read_stacks_at_the_same_time(tmp_path):
+    def let_other_thread_run(_phase, _info):
+        time.sleep(0.001)
+
+    def read(depth):
+        return read(depth - 1) if depth else [file.read_stack() for _ in range(20)]
+
+    file = StackFile(tmp_path / "stack")
+    file.path.write_text(ascii({"frames": [{"module": "store", "offset": offset} for offset in range(500)]}))
+    gc.callbacks.append(let_other_thread_run)  # Collections happen in the middle of a parse.
+    try:
+        assert {len(stack.frames) for stacks in map_in_threads(read, [0, 3]) for stack in stacks} == {500}
+    finally:
+        gc.callbacks.remove(let_other_thread_run)
