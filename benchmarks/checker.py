@@ -126,8 +126,6 @@ def _other_workloads() -> Iterator[Workload]:
     yield Workload(row=14, name="list-append 1M transactions", job="transactions", **lists)
     yield Workload(row=14, name="list-append 1M, stale read", job="transactions", stale=True, **lists)
     yield Workload(row=15, name="import checker", job="imports", wall=True)
-    yield Workload(row=15, name="compiled code from cache, after import numba", job="compiled")
-    yield Workload(row=15, name="numba imported for 199 operations", job="plain")
     yield Workload(row=16, name="unknown within 1 s", job="unknown_in_time", wall=True)
     yield Workload(row=16, name="unknown within 256 MiB", job="unknown_in_memory")
     yield Workload(row=17, name="1M events of JSON lines loaded", job="load_json", operations=500_000)

@@ -181,32 +181,6 @@ def measure_import_time() -> Measurement:
     )
 
 
-def measure_cache_loading() -> Measurement:
-    """Measures how much longer the first compiled check takes than the second, after numba has been imported."""
-    script = f"""import time, numba
-from benchmarks import synthetic_histories as histories
-from splitbrain.checker import check, make_model
-model = make_model("cas-register", 0)
-history = histories.to_history(histories.generate_registers({WARM_UP_OPERATIONS}, 5, cas=True, values=3))
-took = []
-for _ in range(2):
-    began = time.process_time()
-    check(history, model, workers=1)
-    took.append(time.process_time() - began)
-print(took[0] - took[1])"""
-    outputs = [
-        subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-        for _ in range(2)
-    ]
-    return Measurement(verdict="done", cpu=float(outputs[-1]))  # The first process may have had to fill numba's cache.
-
-
-def check_small_history_avoids_numba() -> Measurement:
-    small = histories.generate_registers(199, 5, cas=True, values=3, info_share=0.05)
-    check(histories.to_history(small), make_model("cas-register", 0))
-    return Measurement(verdict="numba was imported" if "numba" in sys.modules else "numba was not imported")
-
-
 class Digest(Model):
     """A hash of all earlier operations, so k concurrent operations can leave k! different states."""
 
@@ -307,8 +281,6 @@ JOBS: dict[str, Callable[[Path, Workload], Measurement]] = {
     "load_json": lambda path, _: measure_loading(path),
     "load_edn": lambda path, _: measure_loading(path),
     "imports": lambda _path, _workload: measure_import_time(),
-    "compiled": lambda _path, _workload: measure_cache_loading(),
-    "plain": lambda _path, _workload: check_small_history_avoids_numba(),
     "unknown_in_time": lambda _path, _workload: measure_time_limit(),
     "unknown_in_memory": lambda _path, _workload: measure_memory_limit(),
     "user_model": lambda _path, _workload: measure_user_model(),

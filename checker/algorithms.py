@@ -38,15 +38,18 @@ from .models.sets import ElementSet
 from .search.breadth_first_search import Sweep
 from .search.dispatch import ObjectSearch
 from .search.problem import Problem
+from .subhistories import SelectedOperations
 from .verdict import GaveUp, Invalid, Outcome
 
 Algorithms = Iterator[tuple[str, Callable[[], Outcome]]]
 """A sequence of algorithms to try, each given as its name and a function that runs it."""
 
 MIN_OPS_FOR_COMPILED_SEARCH = 200
-"""The minimum number of operations for using the searches that are compiled with numba.
+"""The minimum number of an object's operations for using the compiled searches, whose set-up costs more."""
+MIN_OPS_FOR_COMPILER = 1 << 14
+"""A shorter history is searched in plain Python first. That takes well under a second, and compiling takes ten.
 
-Plain Python checks a shorter history in milliseconds, whereas loading the compiled code takes a second.
+The rule does not ask what is compiled already, so that a budget of steps gives the same verdict everywhere.
 """
 
 _MAX_OPS_FOR_DIRECT_SWEEP = 20
@@ -109,7 +112,7 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     # search on them first. The algorithms below search faster, but their setup would cost more time than they save.
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
-    search = _prepare_search(problem, meter, witness=witness)
+    search = ObjectSearch(problem, meter, witness=witness, large=suits_compiled_search(problem.input_operations))
     # "Settling" works out which operations with an unknown outcome took effect. It either proves the history invalid,
     # or simplifies it for the next algorithms. It requires the model to define `effect` for every operation.
     yield "settling", search.check_info_ops
@@ -140,7 +143,10 @@ def iter_exhaustive_linearizability_searches(
     Some searches are good at proving a history valid, and others at proving it invalid. The two kinds alternate, and
     their size limits grow each time.
     """
-    search = _prepare_search(problem, meter, witness=witness)
+    is_large = len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH
+    if is_large and not suits_compiled_search(problem.input_operations):
+        yield from _iter_narrow_sweeps(ObjectSearch(problem, meter, witness=witness), meter)
+    search = ObjectSearch(problem, meter, witness=witness, large=is_large)
     yield "settling", search.check_info_ops
     if search.has_too_many_open_ops:
         search.compiled = None
@@ -181,6 +187,10 @@ def iter_fast_nonlinearizability_checks(problem: Problem, meter: BudgetMeter) ->
     search = ObjectSearch(problem, meter)
     yield "settling", search.check_info_ops
     yield "zones", search.check_zones
+    yield from _iter_narrow_sweeps(search, meter)
+
+
+def _iter_narrow_sweeps(search: ObjectSearch, meter: BudgetMeter) -> Algorithms:
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 8, relaxed=True)
     yield "sweep", lambda: search.run_sweep(meter, 1 << 8)
@@ -261,6 +271,7 @@ def check_object_linearizability(
     return outcome
 
 
-def _prepare_search(problem: Problem, meter: BudgetMeter, *, witness: bool) -> ObjectSearch:
-    is_large = len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH
-    return ObjectSearch(problem, meter, witness=witness, large=is_large)
+def suits_compiled_search(operations: Sequence[Op]) -> bool:
+    """Returns whether even the first attempts at an object should use compiled code."""
+    whole = operations.history_columns if isinstance(operations, SelectedOperations) else operations
+    return len(operations) >= MIN_OPS_FOR_COMPILED_SEARCH and len(whole) >= MIN_OPS_FOR_COMPILER

@@ -61,6 +61,7 @@ _CODE_MASK = (1 << _CODE_BITS) - 1
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder().decode
 _pack_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
+_PACKED_PAIR_HEADER = _pack([0, 0])[0]
 _MAX_PACKED_MAP_DEPTH = 5
 _MAX_SHORT_LIST_LENGTH = 6  # Up to this length, a loop is faster than `map`.
 
@@ -245,7 +246,10 @@ class ValueTable:
         return code
 
     def intern_all(self, values: Iterable[Any]) -> list[int]:
-        """Does what `intern` does for each value, but needs no call for the most common ones."""
+        """Does what `intern` does for each value, but needs no call for the most common ones.
+
+        `bytes` stand for the list that `_pack_plain_list` would encode to them.
+        """
         codes, pair_codes, stored, forms = self._codes, self._pair_codes, self._stored, self._storage_forms
         result = []
         for value in values:
@@ -266,6 +270,13 @@ class ValueTable:
                     code = pair_codes[pair] = len(stored)
                     stored.append(pair)
                     forms.append(_STORED_AS_PAIR)
+            elif kind is bytes:
+                code = self._list_codes.setdefault(value, len(stored))
+                if code == len(stored):
+                    stored.append(value)
+                    forms.append(_STORED_AS_BYTES)
+                    if value[0] == _PACKED_PAIR_HEADER:
+                        self._pending_nested.append(code)
             elif kind is dict and (packed := _pack_plain_map(value)):
                 code = self._intern_plain_map(value, packed)
             else:

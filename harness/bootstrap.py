@@ -317,7 +317,7 @@ def _precompile_run_imports(venv: Path) -> None:
 def _precompile_checker_search(venv: Path) -> None:
     """Compiles the linearizability checker in advance, so that parallel test processes do not each compile it."""
     with _print_timed_step("compiling the checker's search"):
-        process = _run_tool([str(_venv_python(venv)), "-P", "-m", "splitbrain.checker.search.precompile"])
+        process = _run_tool([str(_venv_python(venv)), "-P", "-m", "splitbrain.checker.precompile"])
     if process.returncode != 0:
         _write_stderr(f"  that failed ({extract_error_line(process.stdout)}): the first tests compile it\n")
 

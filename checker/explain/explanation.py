@@ -252,8 +252,8 @@ def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, mete
 
 
 def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
-    """Checks whether this is a register history that is long enough to be worth numba's startup time."""
-    return len(operations) >= algorithms.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(model, Register)
+    """Checks whether this is a register history that is long enough to be worth compiled code."""
+    return algorithms.suits_compiled_search(operations) and isinstance(model, Register)
 
 
 def _explain_from_window(

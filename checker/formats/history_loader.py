@@ -1,8 +1,8 @@
 """Loads histories from files and detects their format from the content.
 
-Each format has its own module. If a format has a fast reader, it is tried first. If the input is unusual in any way,
-the general reader starts over, and either produces the same history or raises an error that gives the line number and
-the expected input. The rules for a well-formed history are in `history.EventPairer`, not here.
+Each format has its own module. `fast/reader.py` is tried first, if it knows the format. If the input is unusual in any
+way, the general reader starts over, and either produces the same history or raises an error that gives the line number
+and the expected input. The rules for a well-formed history are in `history.EventPairer`, not here.
 """
 
 from __future__ import annotations
@@ -22,21 +22,25 @@ from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..questions import TORN_TAIL_ANSWER
 from ..value_interning import TOO_DEEP, freeze
 from . import etcd, folders, jepsen, jsonl, limo, pandas_frames, parquet, porcupine
-from .fast_history_parser import FastPathError, has_jepsen_independent_tuples
+from .fast import reader as fast_reader
+from .fast.dialects import DIALECTS
+from .fast.events import FastPathError
 from .field_roles import FieldRoles
 from .http_status import set_outcomes_from_http_statuses
 from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
 from .reader_helpers import (
     OTHER_LOG_LINE,
+    OTHER_LOG_LINES,
     NumberedEvents,
     TruncatedInputError,
+    has_jepsen_independent_tuples,
     is_transaction,
     is_two_element_list,
     pair_invocations_with_completions,
     strip_edn_keyword_colons,
     unwrap_jepsen_independent_transaction,
 )
-from .source import Source
+from .source import HEAD_BYTES, Source
 from .tabular import column_roles, loader, rows, timestamps, workbooks
 from .tabular.cell_parsing import normalize_event_type
 
@@ -54,15 +58,14 @@ HistoryFileWriter: TypeAlias = Callable[[History, BinaryIO], list[str]]
 class Format(msgspec.Struct, frozen=True):
     """The functions that read and write one file format.
 
-    A format that stores events has `read_events`, and may have `read_fast` as a fast path for ordinary
-    input. A format that stores whole operations has `read_history` instead. `write` is None for a read-only format.
+    A format that stores events has `read_events`, and one that stores whole operations has `read_history`.
+    `write` is None for a read-only format.
     """
 
     description: str
     suffix: str
     write: HistoryFileWriter | None = None
     read_events: Callable[[str], NumberedEvents] | None = None
-    read_fast: Callable[[Source], History] | None = None
     read_history: Callable[[Source], History] | None = None
 
 
@@ -72,14 +75,12 @@ FORMATS: dict[str, Format] = {
         ".jsonl",
         write=jsonl.write_json_lines,
         read_events=jsonl.read_events,
-        read_fast=jsonl.read_json_lines_fast,
     ),
     "edn": Format(
         "Jepsen's EDN: maps in lines, a vector or a list",
         ".edn",
         write=jepsen.write_edn,
         read_events=jepsen.read_edn_events,
-        read_fast=jepsen.read_edn_fast,
     ),
     "jepsen-log": Format(
         "the lines of a Jepsen log", ".log", write=jepsen.write_jepsen_log, read_events=jepsen.read_log_events
@@ -101,7 +102,6 @@ FORMATS: dict[str, Format] = {
         ".txt",
         write=jepsen.write_porcupine_kv_log,
         read_events=jepsen.read_edn_events,
-        read_fast=jepsen.read_edn_fast,
     ),
     "porcupine": Format(
         "Porcupine's pages and their JSON",
@@ -198,12 +198,13 @@ def read_history_from_source(
 ) -> History:
     if format_name is not None and format_name not in FORMATS:
         raise HistoryError(f"unknown format {format_name!r}, expected one of {', '.join(FORMATS)}")
-    file_format = FORMATS[format_name or detect_format(source)]
+    format_name = format_name or detect_format(source)
+    file_format = FORMATS[format_name]
     try:
         if file_format.read_history is not None:
             history = _split_keys_from_operations(file_format.read_history(source))
         else:
-            history = _read_event_format(source, file_format, allow_torn_tail=allow_torn_tail)
+            history = _read_event_format(source, format_name, allow_torn_tail=allow_torn_tail)
         if file_format is FORMATS["limo"]:
             history.declared_model = limo.find_declared_model(source.head())
         return _resolve_fields(history, source.fields)
@@ -218,7 +219,7 @@ def detect_format(source: Source) -> str:
         return "parquet"
     if head.startswith(workbooks.MAGICS):
         return "xlsx"
-    if source.fits_in_head():
+    if source.fits_in(HEAD_BYTES):
         try:
             text = head.decode()
         except UnicodeDecodeError:
@@ -263,16 +264,15 @@ def detect_text_format(text: str, fields: FieldRoles | None = None) -> str:
     )
 
 
-def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: bool) -> History:
-    """Tries the format's fast reader, if it has one, and falls back to the general reader."""
+def _read_event_format(source: Source, format_name: str, *, allow_torn_tail: bool) -> History:
+    """Tries the fast reader, and falls back to the general reader."""
+    file_format = FORMATS[format_name]
     if source.fields.roles:
         file_format = _with_renamed_fields(file_format, source.fields)
-    uses_field_aliases = _detect_field_aliases(source, file_format)
-    if file_format.read_fast is not None and not uses_field_aliases:
-        # If the fast reader fails, use the general reader. Do so even for a RecursionError from a deeply nested value,
-        # because the general reader can tell the user which line caused the error.
-        with suppress(FastPathError, RecursionError):
-            return _ensure_nanoseconds(file_format.read_fast(source), source)
+    is_ordinary = not _detect_field_aliases(source, file_format) and not source.fields.roles
+    if is_ordinary and format_name in DIALECTS:
+        with suppress(FastPathError):
+            return _ensure_nanoseconds(fast_reader.read_history(source, format_name), source)
     try:
         return read_history_with_general_parser(source, file_format, allow_torn_tail=allow_torn_tail)
     except timestamps.LateFractionError:
@@ -284,7 +284,7 @@ def _with_renamed_fields(file_format: Format, fields: FieldRoles) -> Format:
         assert file_format.read_events is not None
         return ((line, fields.rename_event(event)) for line, event in file_format.read_events(text))
 
-    return msgspec.structs.replace(file_format, read_events=read_events, read_fast=None)
+    return msgspec.structs.replace(file_format, read_events=read_events)
 
 
 def _detect_field_aliases(source: Source, file_format: Format) -> bool:
@@ -410,7 +410,7 @@ def _iter_client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> It
     result_fields = rows.ResultFields()
     for line, raw_event in iter_with_budget_checks(raw_events):
         if raw_event is OTHER_LOG_LINE:
-            skipped.add(IgnoredKind.LINE, "log lines without an operation", line)
+            skipped.add(IgnoredKind.LINE, OTHER_LOG_LINES, line)
             continue
         if not isinstance(raw_event, dict):
             raise HistoryError(f"an event must be a map, this is {str(raw_event)[:40]!r}", line)

@@ -3,30 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from collections.abc import Iterator
 from typing import Any, BinaryIO
-
-import numpy as np
-from msgspec import UNSET
 
 from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError
 from ..models.base import is_integer
 from ..models.registers import Register
 from ..value_interning import short_repr
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
-from .fast_history_parser import EventBlock, FastEvent, FastHistoryBuilder, FastPathError
-from .jsonl import convert_json_object_to_event_struct, decode_json_lines_block
 from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
     TruncatedInputError,
-    is_transaction,
     iter_numbered_lines,
     make_malformed_line_error,
-    strip_edn_keyword_colons,
 )
-from .source import Source
 from .writer_helpers import (
     can_write_as_key_value_pairs,
     convert_micro_op_names_for_output,
@@ -37,17 +28,6 @@ from .writer_helpers import (
 )
 
 # ---- Functions that read EDN
-
-_CLOSING_BRACKETS = {"[": "]", "(": ")"}
-_OP_TAG = "#jepsen.history.Op"
-_SPECIAL_SYNTAX = re.compile(r"[#\\(;]")
-"""Matches the EDN syntax that has no JSON equivalent: tags, sets, characters, lists and comments."""
-_SYMBOL_CHARACTER = r"[^\s\0,\[\]{}()]"
-_SYMBOLS = re.compile(rf"([{{,:A-Za-z] ?:?{_SYMBOL_CHARACTER}*+ ?(?::{_SYMBOL_CHARACTER}++)?)")
-"""Matches one or two keywords or symbols. A keyword after a brace or a comma is a field name."""
-_JSON_CONSTANTS = {"nil": "null", "true": "true", "false": "false"}
-_KEYWORD_FIELDS = ("type", "process", "f", "node", "op", "workload")
-"""The values of these fields are identifiers, so a keyword in them loses its colon."""
 
 
 def read_edn_events(text: str) -> NumberedEvents:
@@ -61,127 +41,6 @@ def read_edn_events(text: str) -> NumberedEvents:
         if error.at_end:
             raise TruncatedInputError(error.line, str(error)) from None
         raise HistoryError(f"not EDN: {error}", error.line) from None
-
-
-def read_edn_fast(source: Source) -> History:
-    """Reads EDN that has one map per line, optionally inside one vector or list.
-
-    Raises `FastPathError` if the input needs the general reader.
-    """
-    pairing = FastHistoryBuilder()
-    has_started = False
-    closing_bracket = None  # Becomes "]" or ")" if the first line opens a vector or list.
-    is_closed = False
-    first_line_number = 1
-    for block in source.blocks():
-        try:
-            lines = block.decode().split("\n")
-        except UnicodeDecodeError:
-            raise FastPathError from None
-        if b"\0" in block:
-            raise FastPathError
-        event_texts = []
-        line_numbers = []
-        for number, line in enumerate(lines, first_line_number):
-            text = line.strip()
-            if not text or text[0] == ";":
-                continue
-            if not has_started:
-                has_started = True
-                closing_bracket = _CLOSING_BRACKETS.get(text[0])
-                if closing_bracket:
-                    text = text[1:]
-            if closing_bracket:
-                if is_closed:
-                    raise FastPathError
-                text = text.rstrip(" ,")
-                if text.endswith(closing_bracket):
-                    is_closed = True
-                    text = text[:-1].rstrip(" ,")
-            if text:
-                event_texts.append(text.strip().removeprefix(_OP_TAG))
-                line_numbers.append(number)
-        pairing.add_events(
-            EventBlock.from_events(_decode_edn_lines(event_texts)), np.array(line_numbers, dtype=np.int64)
-        )
-        first_line_number += len(lines) - 1
-    if closing_bracket and not is_closed:
-        raise FastPathError
-    return pairing.finish()
-
-
-def _decode_edn_lines(lines: Sequence[str]) -> list[FastEvent]:
-    """Decodes one event per line.
-
-    Simple lines are translated to JSON and decoded together. Lines with special syntax or nested maps go through the
-    much slower EDN parser, one at a time.
-    """
-    text = "".join(lines)
-    complex_events = {}
-    simple_lines = lines
-    if text.count("{") > len(lines) or _SPECIAL_SYNTAX.search(text):
-        for index, line in enumerate(lines):
-            if line.rfind("{") > 0 or _SPECIAL_SYNTAX.search(line):
-                complex_events[index] = _parse_complex_line(line)
-        simple_lines = [line for index, line in enumerate(lines) if index not in complex_events]
-    events = _decode_simple_lines(simple_lines)
-    for index, event in complex_events.items():
-        events.insert(index, event)
-    for event in events:
-        if event.f is UNSET and event.type == INVOKE and event.process != NEMESIS:
-            if not is_transaction(event.value):
-                raise FastPathError
-            event.f = "txn"  # Elle's histories omit the function.
-    return events
-
-
-def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
-    """Parses lines of simple EDN by rewriting them as JSON and decoding the JSON.
-
-    For example, `{:f :read, :value 1}` becomes `{"f":"read","value":1}`. Unusual EDN turns into invalid JSON, which
-    raises `FastPathError`.
-    """
-    if not lines:
-        return []
-    segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
-    # The rewriting below must not alter text inside quotes. So replace each quoted string with a zero byte, and put the
-    # strings back at the end.
-    pieces = _SYMBOLS.split("\0".join(segments[::2]))
-    # `split` leaves the EDN keywords and symbols at the odd indices, because `_SYMBOLS` has a capture group.
-    pieces[1::2] = map(_symbols_to_json, pieces[1::2])
-    segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
-    return decode_json_lines_block('"'.join(segments).encode(), len(lines))
-
-
-@lru_cache(1 << 14)
-def _symbols_to_json(text: str) -> str:
-    """Translates a run of EDN keywords and symbols to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
-    symbols = text.strip("{, ").split(" ")
-    if text[0] not in "{,":
-        # A field name always comes after a brace or a comma, as in `{:f :read, :value nil}`. `text` starts with neither
-        # character, so its symbols are values and not field names.
-        json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
-        if text[-1] == " ":
-            json_values += ","
-        return json_values
-    if not symbols[0].startswith(":"):
-        # A field name starts with a colon, as in `:value`. This symbol has no colon, so it is a list item, like `nil`
-        # in `[1, nil]`.
-        return text.replace(" ", "")
-    field_name = symbols[0][1:]
-    values = symbols[1:]
-    if field_name in _KEYWORD_FIELDS:
-        values = [value.removeprefix(":") for value in values]
-    return f'{text[0]}"{field_name}":' + "".join(f'"{value}"' for value in values)
-
-
-def _parse_complex_line(line: str) -> FastEvent:
-    """Parses a line with the EDN parser. Raises `FastPathError` unless it is one event with the usual field types."""
-    try:
-        ((_, form),) = parse_top_level_values(f"[{line}\n]")
-        return convert_json_object_to_event_struct(strip_edn_keyword_colons(form))
-    except (ValueError, AttributeError, RecursionError):
-        raise FastPathError from None
 
 
 # ---- Functions that write EDN
@@ -271,12 +130,17 @@ _TXT_EVENT = re.compile(r"^\s*:?(?P<process>[\w.-]+)\s+:(?P<rest>\S(?s:.*))$")
 _EVENT_WITH_ERROR = re.compile(r"\s:(?:fail|info)(?:(?:\t[^\t]*){3}| )")
 
 
+def is_continuation(line: str, entry: str, line_start: re.Pattern[str]) -> bool:
+    """Returns whether the line belongs to the error message of the entry before it."""
+    return not line_start.match(line) and _EVENT_WITH_ERROR.search(entry) is not None
+
+
 def _join_continuation_lines(text: str, line_start: re.Pattern[str]) -> Iterator[tuple[int, str, bool]]:
     """Yields (line number, entry, is_last) for each line, but keeps a multi-line error message in one entry."""
     entry = ""
     entry_line_number = 1
     for number, line, _ in iter_numbered_lines(text):
-        if not line_start.match(line) and _EVENT_WITH_ERROR.search(entry):
+        if is_continuation(line, entry, line_start):
             entry = entry.removesuffix("\r") + "\n" + line
             continue
         if number > 1:
@@ -297,44 +161,51 @@ def read_log_events(text: str) -> NumberedEvents:
     """
     has_client_events = False
     for number, line, is_last in _join_continuation_lines(text, LOG_LINE_START):
-        match = _LOG_EVENT.match(line)
-        if match is not None and match["process"] != f":{NEMESIS}":
-            has_client_events = True
-            yield number, _parse_event_line(match, number, is_last=is_last)
-        elif is_last and not line.endswith("\n") and LOG_LINE_START.match(line):
-            raise TruncatedInputError(number, f"expected a whole log line, this is {line[:40]!r}")
-        elif match is not None:
-            yield number, {"process": NEMESIS}
-        elif _LOOKS_LIKE_LOG_EVENT.match(line):
-            raise HistoryError(
-                "a line with an event that can't be read, expected 'jepsen.util - 0 :invoke :read nil', "
-                f"this is {line[:80]!r}",
-                number,
-            )
-        elif line.strip():
-            yield number, OTHER_LOG_LINE
+        if (event := parse_log_entry(line, number, is_last=is_last)) is not None:
+            has_client_events |= event is not OTHER_LOG_LINE and event["process"] != NEMESIS
+            yield number, event
     if text.strip() and not has_client_events:
         raise HistoryError(
             "no event in the whole log, expected lines such as 'INFO  jepsen.util - 0 :invoke :read nil'", 1
         )
 
 
+def parse_log_entry(line: str, number: int, *, is_last: bool) -> Any:
+    """Returns an event, `OTHER_LOG_LINE`, or None for a blank line."""
+    match = _LOG_EVENT.match(line)
+    if match is not None and match["process"] != f":{NEMESIS}":
+        return _parse_event_line(match, number, is_last=is_last)
+    if is_last and not line.endswith("\n") and LOG_LINE_START.match(line):
+        raise TruncatedInputError(number, f"expected a whole log line, this is {line[:40]!r}")
+    if match is not None:
+        return {"process": NEMESIS}
+    if _LOOKS_LIKE_LOG_EVENT.match(line):
+        raise HistoryError(
+            "a line with an event that can't be read, expected 'jepsen.util - 0 :invoke :read nil', "
+            f"this is {line[:80]!r}",
+            number,
+        )
+    return OTHER_LOG_LINE if line.strip() else None
+
+
 def read_history_txt_events(text: str) -> NumberedEvents:
     """Yields the events in a `history.txt`. A line has a process, a type, a function, a value and an optional error."""
     for number, line, is_last in _join_continuation_lines(text, TXT_LINE_START):
-        if not line.strip():
-            continue
-        match = _TXT_EVENT.match(line)
-        if match is None:
-            message = (
-                "expected a process, a type, a function and a value, such as '0 :invoke :read nil', "
-                f"this is {line[:40]!r}"
-            )
-            raise make_malformed_line_error(message, number, is_last=is_last)
-        if match["process"] == NEMESIS:
-            yield number, {"process": NEMESIS}
-        else:
-            yield number, _parse_event_line(match, number, is_last=is_last)
+        if (event := parse_txt_entry(line, number, is_last=is_last)) is not None:
+            yield number, event
+
+
+def parse_txt_entry(line: str, number: int, *, is_last: bool) -> dict[str, Any] | None:
+    """Returns None for a blank line."""
+    if not line.strip():
+        return None
+    match = _TXT_EVENT.match(line)
+    if match is None:
+        message = (
+            f"expected a process, a type, a function and a value, such as '0 :invoke :read nil', this is {line[:40]!r}"
+        )
+        raise make_malformed_line_error(message, number, is_last=is_last)
+    return {"process": NEMESIS} if match["process"] == NEMESIS else _parse_event_line(match, number, is_last=is_last)
 
 
 def _parse_event_line(match: re.Match[str], number: int, *, is_last: bool) -> dict[str, Any]:

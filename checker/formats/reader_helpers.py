@@ -6,14 +6,19 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any, TypeAlias
 
+import numpy as np
+
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
+from ..history_columns import OK_CODE, Columns
 from ..models.micro_operations import APPENDS, READS, WRITES
+from ..value_interning import NONE_CODE
 from .input_limits import ITEMS_PER_BUDGET_CHECK, raise_if_read_budget_exhausted
 
 NumberedEvents: TypeAlias = Iterator[tuple[int, Any]]
 """Pairs of a line number and the event that starts on that line."""
 OTHER_LOG_LINE = object()
 """A reader yields this sentinel instead of an event for a log line that contains no event."""
+OTHER_LOG_LINES = "log lines without an operation"
 COMPLETIONS_ONLY_WARNING = (
     "it has only completions, so the starts of the operations are unknown: it is invalid only if it would be so "
     "with all operations running concurrently"
@@ -97,6 +102,24 @@ def unwrap_jepsen_independent_transaction(value: Any) -> Any:
     if is_transaction(value) or not is_transaction(steps) or any(step[0] not in _TRANSACTION_STEPS for step in steps):
         return value
     return [[name, [outer_key, inner_key], *rest] for name, inner_key, *rest in steps]
+
+
+def has_jepsen_independent_tuples(columns: Columns) -> bool:
+    """Returns whether the values are [key value] pairs, as in histories from `jepsen.independent`.
+
+    This is decided by looking at the reads. Every read must be invoked with [key nil], and every successful read must
+    return a pair. In a history without keys, a read has no argument at all.
+    """
+    is_read = columns.f == columns.function_code("read")
+    if not is_read.any():
+        return False
+    arguments = columns.value[is_read]
+    if not arguments.all():
+        return False
+    first_items, second_items = columns.values.element_codes()
+    results = columns.result[is_read & (columns.type == OK_CODE)]
+    is_key_and_nil = (first_items[arguments] >= 0) & (second_items[arguments] == NONE_CODE)
+    return bool(np.all(is_key_and_nil) and np.all(first_items[results] >= 0))
 
 
 def pair_invocations_with_completions(events: NumberedEvents) -> History:

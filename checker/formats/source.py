@@ -54,8 +54,10 @@ class Source:
         """Returns enough of the first bytes to recognize the format."""
         return self._read_prefix(HEAD_BYTES).removeprefix(_BYTE_ORDER_MARK)
 
-    def fits_in_head(self) -> bool:
-        return len(self._read_prefix(HEAD_BYTES + 1)) <= HEAD_BYTES
+    def fits_in(self, size_bytes: int) -> bool:
+        with self._open_decompressed() as file:
+            file.seek(size_bytes)
+            return not file.read(1)
 
     def read_bytes(self) -> bytes:
         """Returns all bytes without decoding them. This is for binary files such as Parquet."""

@@ -12,8 +12,7 @@ import numpy.typing as npt
 from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, rename_columns_clashing_with_event_fields
 from ..history_columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from ..value_interning import NONE_CODE, Integers, thaw
-from .fast_history_parser import has_jepsen_independent_tuples
-from .reader_helpers import is_transaction
+from .reader_helpers import has_jepsen_independent_tuples, is_transaction
 
 ECHOED_FUNCTIONS = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})
 """In Jepsen's histories, the completion of these updates repeats the argument.

@@ -10,6 +10,7 @@ from itertools import pairwise
 
 import numpy as np
 
+from .. import algorithms
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..models.base import Model
 from ..search.batched_register_search import can_prove_all_by_zones, find_linearizable_registers
@@ -17,8 +18,6 @@ from ..subhistories import SelectedOperations
 from ..verdict import Valid
 from .key_check import KeyCheck, KeyResult
 
-_MIN_TOTAL_OPS = 1 << 13
-"""The minimum total number of operations for which loading the compiled search pays."""
 _MIN_KEYS_WITHOUT_NUMBA = 16
 _MAX_OPS_PER_OBJECT = 1 << 10
 """The maximum number of operations of a key in a batch. A key with more is checked separately."""
@@ -42,7 +41,7 @@ def check_small_keys_in_batches(
             small_checks.append(check)
             small_objects.append(check.operations)
     cumulative_ops = np.cumsum([len(operations) for operations in small_objects])
-    if len(small_checks) < 2 or cumulative_ops[-1] < _MIN_TOTAL_OPS:
+    if len(small_checks) < 2 or cumulative_ops[-1] < algorithms.MIN_OPS_FOR_COMPILER:
         if _prove_without_numba(model, small_checks, small_objects, meter):
             yield small_checks
         return

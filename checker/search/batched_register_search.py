@@ -60,7 +60,7 @@ def find_linearizable_registers(
     False means undecided, not invalid. Returns None if the model cannot describe every operation as a plain read, write
     or cas. Raises `OutOfBudgetError` if the budget runs out.
     """
-    from . import compiled_depth_first  # Importing numba takes a second.
+    from . import compiled_depth_first
 
     is_valid = np.zeros(len(objects), np.bool_)
     concatenation = _build_batch(model, objects)

@@ -17,15 +17,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from numba import uint64
+from numpy import uint64
 
+from ..machine_code.kernels import kernel
 from .breadth_first_search import BEAM_PATHS_PER_CONFIGURATION
-from .numba_helpers import (
-    SOURCE_CHECKSUM,
-    compile_with_numba,
+from .kernel_helpers import (
     find_lowest_set_bit_index,
     hash_int,
-    jit_compile_without_refcounting,
     look_up_model_state_after_operation,
 )
 from .problem import NEVER, OpKind
@@ -216,20 +214,16 @@ class SweepInput(NamedTuple):
     by_class: Int64Array
 
 
-@compile_with_numba
+@kernel
 def run_breadth_first_search_loop(
     inputs: SweepInput,
     memory: SweepMemory,
     end_event: int,
     max_steps: int,
-    source_checksum: int = SOURCE_CHECKSUM,  # noqa: ARG001
 ) -> int:
     """Runs the breadth-first linearizability search up to the event at index `end_event`, and returns a status code.
 
     After about `max_steps` steps it returns PAUSED, and the next call resumes there.
-
-    Do not pass `source_checksum`. Its default value changes whenever the source files change, which stops numba from
-    loading outdated code from its cache.
     """
     scalars, events, returned = memory.scalars, inputs.events, inputs.returned
     scalars[STEPS] = 0
@@ -256,7 +250,6 @@ def run_breadth_first_search_loop(
 # ---- Handlers for invocations and returns
 
 
-@jit_compile_without_refcounting
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
     """Processes the invocation of an operation that is not indeterminate, and returns a status code.
 
@@ -292,7 +285,6 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
     return CONTINUE
 
 
-@jit_compile_without_refcounting
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
     """Linearizes a newly invoked read right away, in every search state in which its result is legal.
 
@@ -314,7 +306,6 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
     return True
 
 
-@jit_compile_without_refcounting
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
     """Decides in which order to linearize a newly invoked update and the identical updates that are still running.
 
@@ -335,7 +326,6 @@ def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, 
         moves[GOES_AFTER, by_class[GROUP_MOVE, op_class]] = by_class[OPEN_UPDATES, op_class]
 
 
-@jit_compile_without_refcounting
 def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
     """Clears a completed operation's bit in all bit masks of running operations, so that the bit can be reused."""
     scalars, moves, by_class = memory.scalars, memory.moves, inputs.by_class
@@ -357,7 +347,6 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
         memory.states[REQUIRED_BY_OPEN, memory.steps.requires[op_class]] &= other_slots
 
 
-@jit_compile_without_refcounting
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
     """Processes the invocation of an indeterminate operation, which the search may linearize at any later point.
 
@@ -384,7 +373,6 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
     return CONTINUE
 
 
-@jit_compile_without_refcounting
 def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
     """Processes a return event: extends each partial linearization to include the operation that returned.
 
@@ -423,7 +411,6 @@ def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_ste
     return CONTINUE
 
 
-@jit_compile_without_refcounting
 def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) -> bool:
     """Handles the easy case of a return event, in which every search state has already linearized the operation.
 
@@ -437,7 +424,6 @@ def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) 
     return True
 
 
-@jit_compile_without_refcounting
 def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
     """Stops tracking the indeterminate operations that all search states have already linearized.
 
@@ -466,7 +452,6 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
 # ---- Linearizing more open operations until the returning operation (`target`) is linearized
 
 
-@jit_compile_without_refcounting
 def _start_closure(memory: SweepMemory, target: int) -> bool:
     """Starts to process the return of the operation `target`. Returns False if the search's arrays are full.
 
@@ -496,7 +481,6 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
     return True
 
 
-@jit_compile_without_refcounting
 def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> int:
     """Extends each queued partial linearization by one operation at a time, and returns a status code.
 
@@ -520,7 +504,6 @@ def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> in
     return CONTINUE
 
 
-@jit_compile_without_refcounting
 def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     """Tries every way to add one more update to a partial linearization.
 
@@ -554,7 +537,6 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
             return status
 
 
-@jit_compile_without_refcounting
 def _must_wait_for_identical_update(must_go_first: int, hideable: int, bit: int) -> bool:
     """Returns whether an update may not be linearized yet, because an identical update has to go first.
 
@@ -574,7 +556,6 @@ def _must_wait_for_identical_update(must_go_first: int, hideable: int, bit: int)
     return must_go_first != 0
 
 
-@jit_compile_without_refcounting
 def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     """Tries to extend a partial linearization by one operation (`move`), and stores the result.
 
@@ -640,7 +621,6 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     return CONTINUE
 
 
-@jit_compile_without_refcounting
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
     """Returns 1 if a read, a cas or a similar operation could be linearized next and see `state`, and 0 if not.
 
@@ -665,7 +645,6 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
     return 0
 
 
-@jit_compile_without_refcounting
 def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
     """Returns the model's next state after an operation is applied to `state`, using the cache of transitions.
 
@@ -679,7 +658,6 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
     return next_state
 
 
-@jit_compile_without_refcounting
 def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
     """Takes a bit mask of running operations (`slots`), and returns the mask of those that are legal in `state`.
 
@@ -703,7 +681,6 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
 # A new search state extends an existing one (the row `parent`) by one operation (`move`).
 
 
-@jit_compile_without_refcounting
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
@@ -726,7 +703,6 @@ def _record_reached_configuration(
     return True
 
 
-@jit_compile_without_refcounting
 def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
     """Returns whether a read or cas that is not linearized yet expects the register to hold the value `state`."""
     return bool(
@@ -734,7 +710,6 @@ def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
     )
 
 
-@jit_compile_without_refcounting
 def _enqueue_path(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
@@ -765,7 +740,6 @@ def _enqueue_path(
     return True
 
 
-@jit_compile_without_refcounting
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
     """Returns whether the search state `row` is redundant, because an equal or better one is already queued.
 
@@ -785,7 +759,6 @@ def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: i
     return False
 
 
-@jit_compile_without_refcounting
 def _find_or_insert_row(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, table: int, row: int, end_column: int
 ) -> int:
@@ -809,7 +782,6 @@ def _find_or_insert_row(
     return NONE
 
 
-@jit_compile_without_refcounting
 def _write_row(
     scalars: Int64Array,
     rows: Int64Array,
@@ -835,13 +807,11 @@ def _write_row(
         _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, 1)
 
 
-@jit_compile_without_refcounting
 def _copy_row(rows: Int64Array, source: int, destination: int) -> None:
     for column in range(rows.shape[1]):
         rows[destination, column] = rows[source, column]
 
 
-@jit_compile_without_refcounting
 def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> bool:
     """Returns whether two search states, each a row of `rows`, are equal in all columns before `end_column`.
 
@@ -856,7 +826,6 @@ def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> 
     return True
 
 
-@jit_compile_without_refcounting
 def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
     """Returns how many indeterminate operations of one kind (`group`) the search state `row` has linearized.
 
@@ -866,7 +835,6 @@ def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
     return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
 
 
-@jit_compile_without_refcounting
 def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
     """Records that the search state `row` has linearized `count` more indeterminate calls of one kind (`group`).
 
@@ -875,7 +843,6 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
     rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
 
 
-@jit_compile_without_refcounting
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
     """Returns whether search state `other` has linearized all indeterminate operations that search state `row` has.
 
@@ -892,7 +859,6 @@ def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
     return True
 
 
-@jit_compile_without_refcounting
 def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
     """Checks whether the search state `strong` allows every continuation that the search state `weak` allows.
 
@@ -914,7 +880,6 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     return _has_used_no_more_info_ops(rows, strong, weak)
 
 
-@jit_compile_without_refcounting
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
@@ -961,7 +926,6 @@ def _drop_dominated_configurations(
     return True
 
 
-@jit_compile_without_refcounting
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
     """Compares the search state `row` with the linked list that starts at `other`, and marks the redundant states.
 
@@ -981,7 +945,6 @@ def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: i
     return False
 
 
-@jit_compile_without_refcounting
 def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -> None:
     """Keeps only BEAM_WIDTH search states: those that have linearized the fewest indeterminate operations.
 
@@ -1010,7 +973,6 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
     scalars[REACHED_COUNT] = destination - start
 
 
-@jit_compile_without_refcounting
 def _count_rows_up_to(rows: Int64Array, start: int, end: int, max_total_used: int) -> int:
     count = 0
     for row in range(start, end):

@@ -14,11 +14,12 @@ import math
 from typing import NamedTuple
 
 import numpy as np
-from numba import int64
+from numpy import int64
 
 from ..budget import BudgetMeter, KernelPacer
+from ..machine_code.kernels import kernel
 from ..verdict import GaveUp
-from .numba_helpers import compile_with_numba, find_lowest_set_bit_index, hash_int, look_up_model_state_after_operation
+from .kernel_helpers import find_lowest_set_bit_index, hash_int, look_up_model_state_after_operation
 from .problem import NEVER, OpKind
 from .problem_arrays import (
     NONE,
@@ -173,7 +174,7 @@ class _EventTable(NamedTuple):
     group_starts: Int64Array  # The index in `info_ops` at which each run of identical operations starts.
 
 
-@compile_with_numba
+@kernel
 def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
     """Assigns each operation a bit (its slot) in the bit masks of running operations.
 
@@ -198,7 +199,6 @@ def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
     return True
 
 
-@compile_with_numba
 def _update_open_ops(
     operations: Int32Array, event_code: int, groups: Int64Array, cursor: Int64Array, change: int
 ) -> None:
@@ -235,7 +235,6 @@ def _update_open_ops(
             displaced, cursor[entry] = cursor[entry], displaced
 
 
-@compile_with_numba
 def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
     """Moves the search backwards or forwards to an event, and updates the set of running operations to match."""
     while cursor[_EVENT] > event:
@@ -254,7 +253,6 @@ def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, 
             _update_open_ops(operations, event_code, groups, cursor, _OPENS)
 
 
-@compile_with_numba
 def _advance_past_linearized_returns(
     operations: Int32Array,
     events: Int32Array,
@@ -302,7 +300,6 @@ def _advance_past_linearized_returns(
         cursor[_EVENT] += 1
 
 
-@compile_with_numba
 def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_class: int) -> int:
     """Looks up the state after an operation in the cache of state transitions.
 
@@ -314,7 +311,6 @@ def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_cl
     return next_state
 
 
-@compile_with_numba
 def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
     """Looks up a search node in the hash table of visited nodes, with linear probing.
 
@@ -332,7 +328,6 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
     return bucket
 
 
-@compile_with_numba
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
     """Marks the current search node as visited and returns True, or returns False if the node is redundant.
 
@@ -372,7 +367,6 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     return True
 
 
-@compile_with_numba
 def _can_any_op_observe_state(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int
 ) -> int:
@@ -399,7 +393,6 @@ def _can_any_op_observe_state(
     return 0
 
 
-@compile_with_numba
 def _try_candidate_move(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
 ) -> int:
@@ -444,7 +437,6 @@ def _try_candidate_move(
     return next_state
 
 
-@compile_with_numba
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
@@ -465,7 +457,6 @@ def _move_passes_next_return(
     return int(state_after_read != NONE)
 
 
-@compile_with_numba
 def _apply_move(operations: Int32Array, groups: Int64Array, cursor: Int64Array, next_state: int, move: int) -> None:
     cursor[_STATE] = next_state
     if move >= 0:
@@ -474,7 +465,6 @@ def _apply_move(operations: Int32Array, groups: Int64Array, cursor: Int64Array, 
         groups[-1 - move, _USED] += 1
 
 
-@compile_with_numba
 def _descend_to_next_successor(
     event_table: _EventTable,
     steps: StepArrays,
@@ -538,7 +528,7 @@ def _descend_to_next_successor(
     return _EXHAUSTED
 
 
-@compile_with_numba
+@kernel
 def _run_search_loop(
     event_table: _EventTable,
     steps: StepArrays,
@@ -593,7 +583,7 @@ def _run_search_loop(
     return _EXHAUSTED
 
 
-@compile_with_numba
+@kernel
 def _replay_path(
     event_table: _EventTable,
     steps: StepArrays,
@@ -627,7 +617,7 @@ def _replay_path(
     return order_length
 
 
-@compile_with_numba
+@kernel
 def _rehash_nodes(nodes: Int64Array, buckets: Int32Array, next_node: Int32Array, start: int, end: int) -> None:
     """Adds the search nodes in `range(start, end)` to the hash table of visited nodes, when that table is rebuilt.
 

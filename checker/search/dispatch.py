@@ -1,8 +1,8 @@
 """Runs the linearizability searches on one key: in plain Python for a small history, and with numba for a large one.
 
-The depth-first and the breadth-first search are each implemented twice. The numba code takes a second to load, which is
-too long for a small history. It cannot simply run uncompiled either, because it is then fifteen times slower than the
-plain Python code.
+The depth-first and the breadth-first search are each implemented twice. The numba code takes ten seconds to compile,
+which is too long for a small history. It cannot simply run uncompiled either, because it is then fifteen times slower
+than the plain Python code.
 
 The tests use the plain Python code as their reference. The numba breadth-first search cannot return a linearization.
 """
@@ -119,7 +119,7 @@ class ObjectSearch:
             return depth_first.run_depth_first_search(
                 self._plain_problem, meter, limit, oldest_first=oldest_first, patience=patience
             )
-        from . import compiled_depth_first  # The import is late because importing numba takes a second.
+        from . import compiled_depth_first
 
         result = compiled_depth_first.run_compiled_depth_first_search(
             self.arrays, self._table, meter, limit, oldest_first=oldest_first, patience=patience, witness=self._witness
@@ -131,9 +131,7 @@ class ObjectSearch:
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
         if self.compiled:
-            from .compiled_breadth_first import (
-                CompiledSweep,  # The import is late because importing numba takes a second.
-            )
+            from .compiled_breadth_first import CompiledSweep
 
             result = CompiledSweep(self.arrays, self._table, meter, limit, width=width, relaxed=relaxed).decide()
             # The compiled search only finds out whether a linearization exists. If the caller wants the linearization

@@ -1,7 +1,6 @@
 """Encodes one object's operations as NumPy arrays and its model as a transition table, for the compiled searches.
 
-This module does not import numba, so it is cheap to load. `problem.py` defines the terms that are
-used here.
+`problem.py` defines the terms that are used here.
 """
 
 from __future__ import annotations
@@ -355,7 +354,7 @@ class StepArrays(NamedTuple):
     A register uses only `requires` and `produces`. For example, cas(1, 2) requires 1 and produces 2. Any other model
     uses only `cells`, `keys` and `width`, which come from its `TransitionTable`.
 
-    The unused arrays are empty. `numba_helpers.look_up_model_state_after_operation` handles both cases.
+    The unused arrays are empty. `kernel_helpers.look_up_model_state_after_operation` handles both cases.
     """
 
     requires: Int64Array
@@ -404,7 +403,7 @@ class TransitionTable:
         # - A small cache is a plain array. `cells[key]` is the next state, and `keys` is empty.
         # - A large cache is a hash table with linear probing. `keys` holds the keys, and `cells` the next states.
         #
-        # `numba_helpers.look_up_model_state_after_operation` reads both layouts.
+        # `kernel_helpers.look_up_model_state_after_operation` reads both layouts.
         self.keys: Int64Array = np.zeros(0, np.int64)
         self.cells: Int32Array = np.full(self.width * _INITIAL_TABLE_ROWS, UNKNOWN, np.int32)
         self._entry_count = 0
@@ -451,7 +450,7 @@ class TransitionTable:
 
     def _insert_into_hash_table(self, key: int, next_state: int) -> None:
         size = len(self.keys)
-        product = (key * HASH_MULTIPLIER) % (1 << 64)  # The hash must be the same as that of `numba_helpers.hash_int`.
+        product = (key * HASH_MULTIPLIER) % (1 << 64)  # The hash must be the same as that of `kernel_helpers.hash_int`.
         bucket = (product ^ (product >> 32)) % size
         while self.keys[bucket] not in {EMPTY_KEY, key}:
             bucket = (bucket + 1) % size

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from types import FunctionType
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 
-_THRESHOLD_STACK = [20_000]
+_THRESHOLD_STACK = [100_000]
 """A stack of thresholds for using numba, of which the last one applies.
 
 A function is compiled if its array arguments have at least this many elements in total. At the default threshold, plain
-Python takes about 20 milliseconds, while importing numba takes half a second.
+Python takes about as long as loading machine code.
 """
 
 
@@ -48,10 +47,9 @@ def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> 
     array, or a named tuple of numbers and arrays. The function may modify the arrays in place.
     """
     if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
-        # Import numba only for a large input: checking a typical short history takes less time than this import.
-        from ..search.numba_helpers import jit_compile_with_callees
+        from ..machine_code import kernels
 
-        return int(jit_compile_with_callees(cast("FunctionType", kernel))(*arguments))
+        return kernels.kernel(kernel)(*arguments)
     list_arguments = [_arrays_to_lists(argument) for argument in arguments]
     result = kernel(*list_arguments)
     for argument, list_argument in zip(arguments, list_arguments, strict=True):

@@ -6,13 +6,14 @@ from random import Random
 
 import numpy as np
 import pytest
+from splitbrain.checker.machine_code.kernels import kernel
 
 from splitbrain.checker.history import History, HistoryBuilder, HistoryError, Op
 from splitbrain.checker.models.base import Effect, Model, State, validate_operations
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.search import problem_arrays
-from splitbrain.checker.search.numba_helpers import look_up_model_state_after_operation
+from splitbrain.checker.search.kernel_helpers import look_up_model_state_after_operation
 from splitbrain.checker.search.problem import Problem
 from splitbrain.checker.search.problem_arrays import TransitionTable, build_transition_arrays
 from tests.support.checker import random_histories as simulate
@@ -38,7 +39,7 @@ def _step_and_fill(
     """Calls the compiled transition function, and fills the table if it lacks the transition."""
     while True:
         next_state = int(
-            look_up_model_state_after_operation(
+            kernel(look_up_model_state_after_operation)(
                 build_transition_arrays(encoded, table, encoded.classes), state, op_class
             )
         )

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.checker import Budget, History, Progress, check, make_model
+from splitbrain.checker import Budget, History, Progress, algorithms, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.history import OK, HistoryBuilder
 from splitbrain.checker.scheduling import batches, key_check
@@ -75,7 +75,7 @@ def test_batch_with_mostly_invalid_objects_is_abandoned_and_accepts_none_of_them
 @pytest.fixture
 def individual_checks(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Enables batching for small histories, and collects the objects that are checked individually."""
-    monkeypatch.setattr(batches, "_MIN_TOTAL_OPS", 1)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILER", 1)
     monkeypatch.setattr(batches, "_OPS_PER_BATCH", 100)
     checked_objects: list[Any] = []
     check_key = key_check.check_key

@@ -13,7 +13,7 @@ from random import Random
 import msgspec
 import pytest
 
-from splitbrain.checker import algorithms, check, subhistories
+from splitbrain.checker import algorithms, check, precompile, subhistories
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
@@ -145,6 +145,7 @@ def test_random_histories_agree_with_brute_force(model: Model) -> None:
 def test_compiled_portfolio_agrees_with_brute_force(monkeypatch: pytest.MonkeyPatch, model: Model) -> None:
     """Skipping each algorithm in turn exercises the ones that come after it."""
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILER", 0)
     deciding_algorithms = set()
     for seed in seeds(200):
         operations = simulate.small_history(Random(seed), model)
@@ -234,6 +235,7 @@ def test_model_without_declarations_agrees_with_brute_force(
     monkeypatch.setattr(operation_kinds, "MAX_STEP_CALLS", calls)
     monkeypatch.setattr(subhistories, "_MIN_OPS_FOR_COLUMNS", 0)
     monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILER", 0)
     inferred_count = 0
     for seed in seeds(250)[part::2]:
         source_history = _undeclared_register_history(seed, 8, only_full_reads=only_full_reads)
@@ -314,13 +316,14 @@ from tests.support.checker import random_histories as simulate
 from splitbrain.checker import check, make_model
 history = simulate.register_history(Random(1), operations={operations}, clients=4, unanswered=0.05, values=3)
 verdict = check(history, make_model("register"), workers=1)
-modules = ("numba", "splitbrain.checker.search.compiled_depth_first")
+modules = ("numba", "llvmlite")
 print(verdict.verdict, *(sys.modules.get(name) is not None for name in modules))
 """
 
 
 _CHECK_HARD_HISTORY = """
-from splitbrain.checker import History, Op, check, make_model
+from splitbrain.checker import History, Op, algorithms, check, make_model
+algorithms.MIN_OPS_FOR_COMPILER = 0
 def op(f, value, begin, end):
     return Op(process=begin, f=f, value=value if f == "write" else None, result=value if f == "read" else None,
               type="ok", invoked=begin, returned=end)
@@ -333,37 +336,20 @@ print(verdict.verdict)
 """The depth-first search of this history outgrows its initial node table."""
 
 
-@pytest.mark.thorough
-def test_small_histories_are_decided_without_loading_compiled_code() -> None:
-    """Below 200 operations, the search runs in plain Python and numba is not imported."""
-    assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=150)) == "valid False False"
-    assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=300)) == "valid True True"
-
-
-@pytest.mark.thorough
-def test_unwritable_cache_warns_once_and_still_compiles() -> None:
-    program = """
-import warnings
-from numba.core import caching
-caching.CacheImpl._locator_classes = []  # Root can write anywhere, so remove all cache locations instead.
-with warnings.catch_warnings(record=True) as caught:
-    warnings.simplefilter("always")
-    from splitbrain.checker.search import precompile, numba_helpers
-mentions_cache_dir = "NUMBA_CACHE_DIR" in str(caught[0].message)
-print(len(caught), mentions_cache_dir, numba_helpers._CACHE_ON_DISK, numba_helpers.find_lowest_set_bit_index(8))
-"""
-    assert _stdout_of(program) == "1 True False 3"
+def test_short_history_loads_no_machine_code_and_a_long_one_no_compiler(tmp_path: Path) -> None:
+    assert (
+        _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=2000), NUMBA_CACHE_DIR=str(tmp_path)) == "valid False False"
+    )
+    precompile.precompile_depth_first_search()
+    assert _stdout_of(_CHECK_RANDOM_HISTORY.format(operations=17_000)) == "valid False True"
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_compiling_on_first_use_prints_one_notice_per_search(tmp_path: Path) -> None:
     """The notice goes to standard error, and it is not printed again once the cache is filled."""
-    small_kernel = "from splitbrain.checker.search.numba_helpers import find_lowest_set_bit_index as f; print(f(8))"
-    assert _stderr_of(small_kernel, NUMBA_CACHE_DIR=str(tmp_path)) == ""
     program = """
-from splitbrain.checker.search import precompile
-precompile._disable_compile_notice = lambda: None
+from splitbrain.checker import precompile
 precompile.precompile_depth_first_search()
 precompile.precompile_breadth_first_search()
 """
@@ -377,12 +363,12 @@ def test_precompile_covers_every_kernel_signature() -> None:
     """If a check called a kernel with other types than `precompile` does, the check would have to compile it."""
     program = """
 import gc
-from numba.core.dispatcher import Dispatcher
-from splitbrain.checker.search import precompile
+from splitbrain.checker.machine_code.kernels import Kernel
+from splitbrain.checker import precompile
 
 def list_signatures():
-    loops = [obj for obj in gc.get_objects() if isinstance(obj, Dispatcher)]
-    return {(loop.py_func.__module__, loop.__name__, types) for loop in loops for types in loop.signatures}
+    loops = [obj for obj in gc.get_objects() if isinstance(obj, Kernel)]
+    return {(loop.function.__name__, types) for loop in loops for types in loop.loaded}
 
 precompile.precompile_breadth_first_search()
 precompile.precompile_depth_first_search()
@@ -391,7 +377,7 @@ precompiled = list_signatures()
 print(len(precompiled) > 5)
 """
     for check_program, verdict in (
-        (_CHECK_RANDOM_HISTORY.format(operations=300), "valid"),
+        (_CHECK_RANDOM_HISTORY.format(operations=17_000), "valid"),
         (_CHECK_HARD_HISTORY, "invalid"),
     ):
         lines = _stdout_of(program + check_program + "print(*list_signatures() - precompiled)").split("\n")
@@ -420,8 +406,9 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
 
 
 @pytest.mark.parametrize("count,expected_algorithm", [(100, "depth first"), (300, "zones")])
-def test_noop_between_write_and_read_is_valid(count: int, expected_algorithm: str) -> None:
+def test_noop_between_write_and_read_is_valid(count: int, expected_algorithm: str, monkeypatch) -> None:
     """One client writes 1, pings `count` times, and reads 1. A ping belongs to no block."""
+    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILER", 0)
     shapes = [("write", 1, None), *[("ping", None, None)] * count, ("read", None, 1)]
     spans = [(2 * number, 2 * number + 1) for number in range(len(shapes))]
 

@@ -21,7 +21,6 @@ from splitbrain.checker.search import (
     breadth_first_loops,
     breadth_first_search,
     compiled_breadth_first,
-    numba_helpers,
     problem_arrays,
 )
 from splitbrain.checker.search.breadth_first_search import ALL_REDUCTIONS, Reductions
@@ -270,12 +269,3 @@ def test_beam_never_refutes_and_relaxed_sweep_never_validates() -> None:
     assert isinstance(CompiledSweep(valid, None, make_meter(), 1 << 12, relaxed=True).decide(), GaveUp)
     assert isinstance(CompiledSweep(invalid, None, make_meter(), 1 << 20, width=64).decide(), GaveUp)
     assert isinstance(CompiledSweep(invalid, None, make_meter(), 1 << 12, relaxed=True).decide(), Refuted)
-
-
-def test_kernel_cache_key_includes_the_source_checksum() -> None:
-    """Numba only tracks the kernel's own file, but the kernel also contains code from other files."""
-    empty = problem_arrays.convert_search_input_lists_to_numpy(Problem(Register(), ()))
-    CompiledSweep(empty, None, make_meter(), 1).decide()
-    signatures = [str(signature) for signature in breadth_first_loops.run_breadth_first_search_loop.signatures]  # type: ignore[attr-defined]
-    assert signatures
-    assert all(f"omitted(default={numba_helpers.SOURCE_CHECKSUM})" in signature for signature in signatures)

@@ -49,6 +49,7 @@ UNITS = {
     "seconds": _SECOND,
 }
 """The length in nanoseconds of each unit that may appear in a column name."""
+JAVASCRIPT_NEVER = 2**53 - 1
 LOOKAHEAD_EVENTS = 1000
 """The time unit of a history is inferred from this many events."""
 
@@ -252,7 +253,7 @@ def is_never_returned_sentinel(end_time: Any) -> bool:
     # If an operation never returned, test clients record its end time as infinity or as their largest integer. That is
     # 2**53 - 1 in JavaScript, and about 2**63 or 2**64 elsewhere. Also accept numbers close to 2**63 and 2**64, because
     # floats and spreadsheets round them.
-    return end_time in {math.inf, 2**53 - 1} or any(
+    return end_time in {math.inf, JAVASCRIPT_NEVER} or any(
         0.999999 * limit < end_time < 1.000001 * limit for limit in (2**63, 2**64)
     )
 

@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checker import History, check, make_model
-from splitbrain.checker.search import precompile
-from splitbrain.checker.search.numba_helpers import jit_compile_with_callees
+from splitbrain.checker import History, check, make_model, precompile
+from splitbrain.checker.machine_code.kernels import kernel
 from splitbrain.checker.transactions import numba_graph_loops
 from splitbrain.checker.transactions.jit import override_min_input_size_for_jit
 from tests.support.checker import transaction_histories as stores
@@ -61,8 +60,6 @@ def test_each_kernel_is_compiled_for_one_signature_only() -> None:
         if function.__module__ == numba_graph_loops.__name__
     ]
     compiled_kernels: list[Any] = [
-        jit_compile_with_callees(function)
-        for function in functions
-        if function is not numba_graph_loops.extend_path_within_rw_edge_limit
+        kernel(function) for function in functions if function is not numba_graph_loops.extend_path_within_rw_edge_limit
     ]
-    assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)
+    assert [len(each.loaded) for each in compiled_kernels] == [1] * len(compiled_kernels)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from unittest.mock import patch
 
 from splitbrain.checker import Budget, History, Op, Verdict, algorithms, check, subhistories
 from splitbrain.checker.history import HistoryBuilder
@@ -28,12 +29,11 @@ def verdict_matches(verdict: Verdict, *, expected: bool) -> bool:
 @contextmanager
 def force_compiled_algorithms() -> Iterator[None]:
     """Treats every history as large, so that columns, model inference and the compiled algorithms are used."""
-    original = algorithms.MIN_OPS_FOR_COMPILED_SEARCH, subhistories._MIN_OPS_FOR_COLUMNS
-    algorithms.MIN_OPS_FOR_COMPILED_SEARCH, subhistories._MIN_OPS_FOR_COLUMNS = 0, 0
-    try:
+    with (
+        patch.multiple(algorithms, MIN_OPS_FOR_COMPILED_SEARCH=0, MIN_OPS_FOR_COMPILER=0),
+        patch.object(subhistories, "_MIN_OPS_FOR_COLUMNS", 0),
+    ):
         yield
-    finally:
-        algorithms.MIN_OPS_FOR_COMPILED_SEARCH, subhistories._MIN_OPS_FOR_COLUMNS = original
 
 
 def find_disagreements(model: Model, operations: Sequence[Op]) -> list[str]:

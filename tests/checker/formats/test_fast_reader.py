@@ -1,4 +1,4 @@
-"""Tests that the fast readers either return the same history as the general reader or raise `FastPathError`."""
+"""Tests that the fast reader either returns the same history as the general reader or leaves the file to it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.checker import budget
-from splitbrain.checker.formats import input_limits, jepsen, jsonl, line_splitter, source
+from splitbrain.checker.formats import input_limits, source
 from splitbrain.checker.formats.edn import to_edn
-from splitbrain.checker.formats.fast_history_parser import FastPathError
+from splitbrain.checker.formats.fast import packing, reader, scanner
 from splitbrain.checker.formats.history_loader import FORMATS, load, load_from_bytes, read_history_with_general_parser
 from splitbrain.checker.formats.source import Source
-from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
-from splitbrain.checker.history import HistoryError, Op
+from tests.support.checker import fuzz_readers
 from tests.support.sampling import scaled_count, seeds
 
 STRINGS = st.sampled_from(["", "a", ":a", "nil", "##NaN", 'a"b', "x 1 y", "\\", ";", "{", "é", "\x07"])
@@ -99,46 +98,8 @@ def histories(draw: st.DrawFn) -> list[dict[str, Any]]:
     return events
 
 
-def normalized_repr(op: Op) -> str:
-    """Returns the operation as text, with 0.0 as 0, because the value table returns whichever it stored first."""
-    return repr(
-        msgspec.structs.replace(
-            op, **{name: floats_to_ints(getattr(op, name)) for name in ("key", "value", "result", "error")}
-        )
-    )
-
-
-def floats_to_ints(value: Any) -> Any:
-    if isinstance(value, list | tuple):
-        return type(value)(map(floats_to_ints, value))
-    if isinstance(value, dict):
-        return {key: floats_to_ints(item) for key, item in value.items()}
-    if isinstance(value, float) and value.is_integer():
-        return int(value)
-    return value
-
-
-def run_general_reader(text: str, name: str) -> tuple[list[str], str | None]:
-    """Returns the general reader's operations and its error message, if any."""
-    try:
-        history = read_history_with_general_parser(Source(text.encode()), FORMATS[name])
-    except HistoryError as error:
-        return [], str(error)
-    return [normalized_repr(op) for op in history], None
-
-
 def compare_readers(text: str, name: str) -> bool:
-    """Returns whether the fast reader accepts the text. If it does, asserts that the general reader agrees."""
-    read_fast = FORMATS[name].read_fast
-    assert read_fast is not None
-    try:
-        history = read_fast(Source(text.encode()))
-    except FastPathError:
-        return False
-    if '"t":' not in text:
-        history = scale_to_nanoseconds(history)
-    assert ([normalized_repr(op) for op in history], None) == run_general_reader(text, name)
-    return True
+    return fuzz_readers.compare_readers(text.encode(), name)
 
 
 MANY_EXAMPLES = settings(max_examples=scaled_count(300), suppress_health_check=list(HealthCheck))
@@ -165,9 +126,7 @@ def test_readers_agree_on_equal_ints_and_floats() -> None:
 @given(histories(), st.sampled_from(["\n", "\n\n", "\r\n", ""]))
 def test_readers_agree_on_random_json_lines(events: list[dict[str, Any]], end: str) -> None:
     text = "\n".join(json.dumps(event) for event in events) + end
-    is_accepted = compare_readers(text, "jsonl")
-    with patch.object(jsonl, "_MIN_LINES_FOR_SPLITTER", 0):
-        assert compare_readers(text, "jsonl") == is_accepted
+    compare_readers(text, "jsonl")
 
 
 @MANY_EXAMPLES
@@ -190,7 +149,6 @@ def ordinary_events(count: int) -> list[dict[str, Any]]:
     return events
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
 def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without this test, the tests above would also pass for a fast reader that always falls back."""
@@ -232,13 +190,13 @@ def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, mo
             '"process":0}{"type":"invoke","process":0,"f":"read"}\n'
         ),
         '{"type":"invoke","process":0,"f":"read","value":NaN}\n',
+        '{"type":"invoke","process":0,"f":"read"}\n{"type":"ok","process":0,"time":9007199254740991}\n',
         '{"type":"invoke","process":0,"f":"read","x":"\\ud83d"}\n',
     ],
 )
-@pytest.mark.parametrize("unsplit_lines", [0, 100])
-def test_fast_reader_falls_back_on_unusual_json_lines(lines: str, unsplit_lines: int) -> None:
-    with patch.object(jsonl, "_MIN_LINES_FOR_SPLITTER", unsplit_lines), pytest.raises(FastPathError):
-        jsonl.read_json_lines_fast(Source(lines.encode()))
+@pytest.mark.parametrize("uses_scanner", [False, True])
+def test_fast_reader_falls_back_on_unusual_json_lines(lines: str, *, uses_scanner: bool) -> None:
+    assert not fuzz_readers.read_fast(lines.encode(), "jsonl", uses_scanner=uses_scanner)[0]
 
 
 @pytest.mark.parametrize(
@@ -257,8 +215,7 @@ def test_fast_reader_falls_back_on_unusual_json_lines(lines: str, unsplit_lines:
     ],
 )
 def test_fast_reader_falls_back_unless_edn_has_one_map_per_line(line: str) -> None:
-    with pytest.raises(FastPathError):
-        jepsen.read_edn_fast(Source(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n".encode()))
+    assert not compare_readers(f"{line}\n{{:type :ok, :process 0, :f :read, :value 1}}\n", "edn")
 
 
 @pytest.mark.thorough
@@ -314,50 +271,58 @@ def draw_irregular_file(rng: Random) -> bytes:
     return b"\n".join(filter(None, lines))
 
 
-def load_result_or_message(data: bytes) -> object:
-    try:
-        history = load_from_bytes(data, "jsonl")
-    except HistoryError as error:
-        return str(error)
-    return [normalized_repr(op) for op in history], history.ignored, history.warnings, history.final_indexes
-
-
 def test_irregular_files_have_the_results_and_messages_of_the_general_reader(monkeypatch: pytest.MonkeyPatch) -> None:
-    general_format = msgspec.structs.replace(FORMATS["jsonl"], read_fast=None)
     for seed in seeds(500):
         rng = Random(seed)
-        data = draw_irregular_file(rng)
-        with patch.dict(FORMATS, jsonl=general_format):
-            expected = load_result_or_message(data)
         monkeypatch.setattr(source, "BLOCK_BYTES", rng.choice([400, 4000]))
-        for unsplit_lines in (0, rng.choice([1, 100])):
-            monkeypatch.setattr(jsonl, "_MIN_LINES_FOR_SPLITTER", unsplit_lines)
-            assert load_result_or_message(data) == expected, seed
+        fuzz_readers.compare_readers(draw_irregular_file(rng), "jsonl")
 
 
-def test_splitter_yields_each_template_and_value_once() -> None:
-    parts = line_splitter.split_lines(b'{"t":15,"value":[7,"]"]}\n{"t":16,"value":[7,"]"]}\n{"t": -1, "key": "k"}')
-    assert parts.templates == b'{"t":0,"value":0}\n{"t": -1, "key": 0}'
-    assert parts.values == b'[null,[7,"]"],"k"]'
-    assert parts.numbers["t"].tolist() == [15, 16, 0]
+def test_readers_agree_on_damaged_files_and_the_scanner_stays_in_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """NumPy checks the indexes of the interpreted scanner."""
+    compiled = [fuzz_readers.try_seed(seed) for seed in seeds(4000)]
+    assert {name for name, is_accepted in compiled if is_accepted} == set(fuzz_readers.FORMATS)
+    monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")
+    assert [fuzz_readers.try_seed(seed) for seed in seeds(4000)] == compiled
 
 
-@pytest.mark.parametrize("fields", [{}, {"f": "put"}, {"etag": "a"}])
-def test_splitter_reads_only_plain_register_histories(fields: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(source, "BLOCK_BYTES", 1000)
-    monkeypatch.setattr(jsonl, "_MIN_LINES_FOR_SPLITTER", 20)
-    with patch.object(line_splitter, "split_lines", wraps=line_splitter.split_lines) as split_lines:
-        assert compare_readers("\n".join(json.dumps(event | fields) for event in ordinary_events(30)), "jsonl")
-    assert split_lines.called == (not fields)
+@pytest.mark.parametrize("item", ["a ", '"\\n"', "a[]", "#{}", "#{a}", "[" * 31 + "]" * 31])
+def test_output_of_the_densest_text_fits(item: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")
+    line = f"{{:value [{item * 300}]}}\n{{:other [{item * 300}]}}".encode()
+    for block in (*line.split(b"\n"), line):
+        assert packing.REFUSED not in scanner.scan_lines(block, packing.EDN).template_picks
 
 
-def test_loading_the_splitter_does_not_use_up_the_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scanner_yields_each_template_and_value_once() -> None:
+    lines = b'{"t":15,"value":[7,"]"]}\n{"t":16,"value":[7,"]"]}\n{"t": -1, "key": [1]}\n{"t":1,}'
+    parts = scanner.scan_lines(lines, packing.JSON)
+    assert msgspec.msgpack.decode(parts.templates) == [{"t": 0, "value": 0}, {"t": None, "key": 0}]
+    assert msgspec.msgpack.decode(parts.values) == [None, [7, "]"], msgspec.msgpack.encode([1])]
+    assert parts.template_picks.tolist() == [0, 0, 1, packing.REFUSED]
+    assert parts.numbers["t"].tolist()[:3] == [15, 16, 0]
+
+
+@pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
+@pytest.mark.parametrize(
+    "sizes,is_compiled,is_scanned",
+    [((9000, 9000), True, False), ((0, 9000), False, False), ((0, 9000), True, True), ((0, 0), False, True)],
+)
+def test_scanner_is_used_only_if_that_pays(name, format_event, sizes, is_compiled, is_scanned, monkeypatch) -> None:
+    monkeypatch.setattr(reader, "_SIZES_TO_SCAN", {True: sizes, False: sizes})
+    monkeypatch.setattr(scanner, "is_compiled", lambda: is_compiled)
+    with patch.object(scanner, "scan_lines", wraps=scanner.scan_lines) as scan_lines:
+        assert len(load_from_bytes("\n".join(map(format_event, ordinary_events(30))).encode(), name)) == 30
+    assert scan_lines.called == is_scanned
+
+
+def test_loading_the_scanner_does_not_use_up_the_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     allocations = []
     for module in (budget, input_limits):
         monkeypatch.setattr(module, "read_resident_set_bytes", lambda: sum(allocations))
     monkeypatch.setattr(budget, "_MEASURE_INTERVAL_SECONDS", 0)
-    monkeypatch.setattr(line_splitter, "load_kernels", lambda: allocations.append(1 << 30))
-    monkeypatch.setattr(jsonl, "_MIN_LINES_FOR_SPLITTER", 0)
+    monkeypatch.setattr(scanner, "is_compiled", lambda: allocations.append(1 << 30))
+    monkeypatch.setattr(reader, "_SIZES_TO_SCAN", {True: (0, 0)})
     meter = budget.BudgetMeter(budget.Budget(seconds=None, bytes=1 << 20))
     with input_limits.enforce_budget_while_reading(meter):
         load_from_bytes(json.dumps(ordinary_events(1)[0]).encode())

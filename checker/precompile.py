@@ -1,10 +1,7 @@
-"""Compiles the checker's numba functions ahead of time: `python -m splitbrain.checker.search.precompile`.
+"""Compiles the checker's kernels ahead of time: `python -m splitbrain.checker.precompile`.
 
-Normally a command compiles each function on first use, and prints a notice. The test setup runs this module to avoid
-that delay, and users may do the same. Numba caches the result next to the modules or in NUMBA_CACHE_DIR.
-
-Numba compiles a function separately for each combination of argument types. So the calls below must use the same types
-as a real check.
+Normally a command compiles each kernel on first use. The test setup runs this module to avoid that delay, and so may
+the build of an image. The calls below must have the signatures of a real check.
 """
 
 from __future__ import annotations
@@ -13,15 +10,16 @@ import logging
 import multiprocessing
 import sys
 
-from ..budget import Budget, BudgetMeter
-from ..formats import line_splitter
-from ..history import OK, History, Op
-from ..models.registers import Register
-from ..transactions.analyze import infer_dependencies_and_find_cycles
-from ..transactions.jit import override_min_input_size_for_jit
-from . import numba_helpers
-from .dispatch import ObjectSearch
-from .problem import Problem
+from .budget import Budget, BudgetMeter
+from .formats.fast import scanner
+from .formats.fast.packing import JSON
+from .history import OK, History, Op
+from .machine_code import object_files
+from .models.registers import Register
+from .search.dispatch import ObjectSearch
+from .search.problem import Problem
+from .transactions.analyze import infer_dependencies_and_find_cycles
+from .transactions.jit import override_min_input_size_for_jit
 
 _CONCURRENT_WRITES = 12
 _NODE_LIMIT = 1 << 13
@@ -32,18 +30,22 @@ It exceeds the initial size of the table of visited nodes, so that the code that
 
 
 def compile_all_kernels() -> bool:
-    """Makes numba compile the checker's functions by running them on small inputs. Returns True on success.
+    """Runs each kernel on a small input. Returns True on success.
 
-    Two processes share the work, because compiling is slow and uses only one core. A function that is already in
-    numba's cache takes only milliseconds.
+    Two processes share the work, because compiling is slow and uses only one core.
     """
-    sweep_process = multiprocessing.get_context("spawn").Process(target=precompile_breadth_first_search)
-    sweep_process.start()
+    helper = multiprocessing.get_context("spawn").Process(target=_compile_sweep_and_transactions)
+    helper.start()
     precompile_depth_first_search()
+    scanner.scan_lines(b"", JSON)
+    helper.join()
+    return helper.exitcode == 0
+
+
+def _compile_sweep_and_transactions() -> None:
+    _disable_compile_notice()
+    precompile_breadth_first_search()
     precompile_transaction_checker()
-    line_splitter.load_kernels()
-    sweep_process.join()
-    return sweep_process.exitcode == 0
 
 
 def precompile_depth_first_search() -> None:
@@ -63,7 +65,6 @@ def precompile_depth_first_search() -> None:
 
 
 def precompile_breadth_first_search() -> None:
-    _disable_compile_notice()
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
     search.run_sweep(BudgetMeter(Budget()), 1)
 
@@ -85,11 +86,11 @@ def precompile_transaction_checker() -> None:
 
 def _disable_compile_notice() -> None:
     """Silences the warning about compiling, because `main` prints its own notice."""
-    logging.getLogger(numba_helpers.__name__).disabled = True
+    logging.getLogger(object_files.__name__).disabled = True
 
 
 def main() -> int:
-    """Compiles all of the checker's numba functions, prints how long that took, and returns the exit status."""
+    """Compiles all of the checker's kernels, prints how long that took, and returns the exit status."""
     meter = BudgetMeter(Budget(seconds=None))
     _disable_compile_notice()
     print("compiling the search ... ", end="", flush=True)

@@ -1,9 +1,4 @@
-"""The fast path for reading histories: pairs invocations with completions and writes them directly into columns.
-
-The general reader (`history_loader.py` and `history.EventPairer`) handles the special cases of every format and
-produces all error messages. The fast path handles only ordinary JSON lines and EDN. It raises `FastPathError` at the
-first block with an unusual event, and the general reader then starts over. The fast path therefore never changes the
-meaning of a history; a test compares the two readers.
+"""Pairs the invocations and completions of the fast reader, and writes them directly into columns.
 
 A block of events is processed field by field, not event by event, so that most loops run inside NumPy.
 """
@@ -15,15 +10,16 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import compress
 from operator import attrgetter
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 import numpy as np
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 
-from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, History, has_kafka_style_messages
-from ..history_columns import (
+from ...history import FAIL, INFO, INVOKE, NEMESIS, OK, History, has_kafka_style_messages
+from ...history_columns import (
     FAIL_CODE,
+    FIELDS,
     INFO_CODE,
     NAMED_PROCESS_BASE,
     NEVER,
@@ -31,12 +27,14 @@ from ..history_columns import (
     OPTIONAL_FIELDS,
     UNKNOWN,
     Columns,
-    ColumnsBuilder,
 )
-from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
-from ..value_interning import NONE_CODE, Flags, Integers
-from .reader_helpers import unwrap_jepsen_independent_transaction
+from ...ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from ...value_interning import NONE_CODE, Flags, Integers, ValueTable
+from ..reader_helpers import has_jepsen_independent_tuples, is_transaction, unwrap_jepsen_independent_transaction
+from ..tabular.timestamps import JAVASCRIPT_NEVER
+from .events import FastEvent, FastPathError
 
+_GROWTH_FACTOR = 8  # Pages that are never touched cost nothing, but each copy does.
 _INVOKE_CODE = 3
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE, INVOKE: _INVOKE_CODE}
 _COMPLETION_DEFAULTS = {
@@ -48,55 +46,14 @@ _COMPLETION_DEFAULTS = {
 """The columns that a completion fills in, with their values for an operation that has not completed."""
 
 
-class FastPathError(Exception):
-    """Raised when the fast reader cannot handle the input, so that the caller falls back to the general reader."""
-
-
-class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
-    """An event with the standard fields.
-
-    For some fields, it matters whether the field is absent or null. Those fields are UNSET when they are absent.
-    """
-
-    type: Literal["invoke", "ok", "fail", "info"]
-    process: int | str
-    f: str | UnsetType | None = UNSET
-    key: Any = None
-    value: Any = None
-    error: Any = None
-    i: int | UnsetType | None = UNSET
-    index: int | None = None
-    t: int | UnsetType | None = UNSET
-    time: int | None = None
-    node: str | UnsetType | None = UNSET
-    op: str | None = None
-    workload: str | None = None
-    # The event's non-standard fields. `jsonl.convert_json_object_to_event_struct` sets this attribute after decoding.
-    # The attribute has an unlikely JSON name so that a real field called "extra" is not decoded into it.
-    extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
-
-
-class FastRunEvent(FastEvent, kw_only=True):
-    """An event from a Splitbrain run. Its extra fields, such as `attempts`, are accepted but not decoded."""
-
-    worker: int
-    workload: str
-    patience: msgspec.Raw = msgspec.Raw()
-    final: Any = None
-    readonly: Any = None
-    attempts: msgspec.Raw = msgspec.Raw()
-    waited: msgspec.Raw = msgspec.Raw()
-    request_kinds: msgspec.Raw = msgspec.Raw()
-
-
 class EventBlock(msgspec.Struct):
     """Consecutive events, which may share their parts. Each array has one entry per event.
 
     An event is the template that it picks, with the key and the value that it picks from `values`. `numbers` are added
-    to the template's fields of the same names. `line_splitter.py` finds shared parts.
+    to the template's fields of the same names. A value that is `bytes` is a list in MessagePack.
     """
 
-    templates: Sequence[FastEvent]
+    templates: list[FastEvent]
     values: list[Any]
     template_picks: Integers
     key_picks: Integers
@@ -104,22 +61,34 @@ class EventBlock(msgspec.Struct):
     numbers: Mapping[str, Integers]
 
     @staticmethod
-    def from_events(events: Sequence[FastEvent]) -> EventBlock:
+    def from_events(events: list[FastEvent]) -> EventBlock:
         picks = np.arange(len(events))
         values = [event.key for event in events] + [event.value for event in events]
         return EventBlock(events, values, picks, picks, picks + len(events), {})
 
-    def select(self, is_kept: list[bool]) -> EventBlock:
-        """Returns the events of some of the templates."""
-        offsets = np.flatnonzero(self.spread(is_kept))
+    def put(self, offset: int, event: FastEvent) -> None:
+        """Replaces an event with one that shares nothing. Its `numbers` must be 0."""
+        self.template_picks[offset] = len(self.templates)
+        self.key_picks[offset], self.value_picks[offset] = len(self.values), len(self.values) + 1
+        self.templates.append(event)
+        self.values += (event.key, event.value)
+
+    def take(self, offsets: Integers) -> EventBlock:
+        """Returns some of the events, with only their templates."""
+        picks = self.template_picks[offsets]
+        is_used = np.bincount(picks, minlength=len(self.templates)) > 0
         return EventBlock(
-            list(compress(self.templates, is_kept)),
+            list(compress(self.templates, is_used.tobytes())),
             self.values,
-            (np.cumsum(is_kept) - 1)[self.template_picks[offsets]],
+            (np.cumsum(is_used) - 1)[picks],
             self.key_picks[offsets],
             self.value_picks[offsets],
             {name: numbers[offsets] for name, numbers in self.numbers.items()},
         )
+
+    def decode_value(self, pick: int) -> Any:
+        value = self.values[pick]
+        return msgspec.msgpack.decode(value) if type(value) is bytes else value
 
     def spread(self, numbers: Sequence[int]) -> Integers:
         """Turns a number for each template into a number for each event."""
@@ -149,13 +118,15 @@ class FastHistoryBuilder:
     """Builds a history from events. Call `add_events` for each block of events in order, then call `finish`."""
 
     def __init__(self) -> None:
-        self._builder = ColumnsBuilder()
+        self._columns: dict[str, Integers] = {}
+        self._values = ValueTable()
+        self._functions: dict[str, int] = {}
         self._row_count = 0
         self._next_position = 0
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # Maps each process to the row number of its pending operation.
         self._final_indexes: set[int] = set()
-        self._skipped = IgnoredTally()
+        self.skipped = IgnoredTally()
         # True if the value of some "fail" or "info" event is a list that differs from the invocation's value. This
         # matters if the values later turn out to be Jepsen's [key value] pairs. Only the slower, general parser can
         # split the key off such an event, so this parser must then give up.
@@ -169,10 +140,9 @@ class FastHistoryBuilder:
         processes = [event.process for event in block.templates]
         distinct_processes = dict.fromkeys(processes)
         if NEMESIS in distinct_processes:
-            is_client = [process != NEMESIS for process in processes]
-            is_skipped = block.spread(is_client) == 0
-            self._skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, int(lines[is_skipped][0]), int(is_skipped.sum()))
-            self.add_events(block.select(is_client), lines[~is_skipped])
+            is_skipped = block.spread([process == NEMESIS for process in processes]) == 1
+            self.skipped.add(IgnoredKind.EVENT, NEMESIS_EVENTS, int(lines[is_skipped][0]), int(is_skipped.sum()))
+            self.add_events(block.take(np.flatnonzero(~is_skipped)), lines[~is_skipped])
             return
         if not processes:
             return
@@ -193,12 +163,13 @@ class FastHistoryBuilder:
         if isinstance(process, int):
             _require(-NEVER < process < NEVER)
             return process
-        _require(process and not process.startswith(":"))
-        return NAMED_PROCESS_BASE - self._builder.values.intern(process)
+        _require(process)
+        return NAMED_PROCESS_BASE - self._values.intern(process)
 
     def _assign_rows(self, processes: Integers, is_invocation: Flags) -> Integers:
         """Gives each invocation a new row, and each completion the row of the previous event of its process."""
-        order = np.argsort(processes, kind="stable")
+        is_narrow = int(processes.max()) - int(processes.min()) < 1 << 16  # NumPy has a radix sort for 16 bits.
+        order = np.argsort(processes.astype(np.uint16) if is_narrow else processes, kind="stable")
         rows = (self._row_count - 1 + np.cumsum(is_invocation))[order]
         processes, is_invocation = processes[order], is_invocation[order]
         is_first = np.append(True, processes[1:] != processes[:-1])
@@ -228,6 +199,7 @@ class FastHistoryBuilder:
         self._store("return_index", pairing, indexes, ~is_invocation)
 
         times = block.encode_numbers("t", "time")
+        _require(JAVASCRIPT_NEVER not in times)
         self._store("invoke_time", pairing, times, is_invocation)
         self._store("return_time", pairing, times, ~is_invocation)
         _require(np.all((times == UNKNOWN) | (times >= self._grow_column("invoke_time")[pairing.rows])))
@@ -236,26 +208,34 @@ class FastHistoryBuilder:
         names = [event.f for event in block.templates]
         codes: dict[object, int] = dict.fromkeys(names, UNKNOWN)
         for name in codes:
-            if isinstance(name, str) and not name.startswith(":"):  # The general reader turns ":read" into "read".
-                codes[name] = self._builder.intern_function(name)
+            if isinstance(name, str):
+                codes[name] = self._intern_function(name)
             else:
                 _require(name is UNSET)
         functions = block.spread([codes[name] for name in names])
+        if (is_nameless := pairing.is_invocation & (functions == UNKNOWN)).any():  # as in Elle's histories
+            _require(all(is_transaction(block.decode_value(pick)) for pick in block.value_picks[is_nameless].tolist()))
+            functions[is_nameless] = self._intern_function("txn")
         self._store("f", pairing, functions, pairing.is_invocation)
         invoked = self._grow_column("f")[pairing.rows]
-        _require(np.all((invoked != UNKNOWN) & ((functions == UNKNOWN) | (functions == invoked))))
+        _require(np.all((functions == UNKNOWN) | (functions == invoked)))
+
+    def _intern_function(self, name: str) -> int:
+        return self._functions.setdefault(name, len(self._functions))
 
     def _add_keys_and_values(self, block: EventBlock, pairing: _Pairing) -> None:
         """Stores keys, arguments and results. The rules are those of `history.parse_completion_value_as_result`."""
         values, is_invocation = block.values, pairing.is_invocation
         is_stored = is_invocation | (pairing.types == OK_CODE)
-        is_stored[~is_stored] = [
-            has_kafka_style_messages(values[pick]) for pick in block.value_picks[~is_stored].tolist()
-        ]
+        pairs = [value for value in values if type(value) is list and len(value) == 2 and type(value[1]) is list]
+        _require(all(unwrap_jepsen_independent_transaction(pair) is pair for pair in pairs))
+        picks, spread = np.unique(block.value_picks[~is_stored], return_inverse=True)
+        has_messages = [has_kafka_style_messages(block.decode_value(pick)) for pick in picks.tolist()]
+        is_stored[~is_stored] = np.array(has_messages, dtype=np.bool_)[spread]
         is_used = np.zeros(len(values), dtype=np.bool_)
         is_used[block.key_picks] = is_used[block.value_picks[is_stored]] = True
         codes = np.full(len(values), UNKNOWN)
-        codes[is_used] = _to_array(self._builder.values.intern_all(compress(values, is_used.tobytes())))
+        codes[is_used] = _to_array(self._values.intern_all(compress(values, is_used.tobytes())))
 
         keys, value_codes = codes[block.key_picks], codes[block.value_picks]
         self._store("key", pairing, keys, is_invocation)
@@ -268,16 +248,16 @@ class FastHistoryBuilder:
         failures = np.stack([pairing.rows, block.template_picks, block.value_picks, arguments])[:, may_differ]
         result_fields = {}
         for row, template_pick, value_pick, argument in zip(*failures.tolist(), strict=True):
-            value = values[value_pick]
-            if value is not None and value != self._builder.values[argument]:
+            value = block.decode_value(value_pick)
+            if value is not None and value != self._values[argument]:
                 result_fields[row] = {**(block.templates[template_pick].extra or {}), "value": value}
                 self._has_differing_list_value |= isinstance(value, list)
         if result_fields:
-            field_codes = self._builder.values.intern_all(result_fields.values())
+            field_codes = self._values.intern_all(result_fields.values())
             self._grow_column("result_fields")[list(result_fields)] = field_codes
 
     def _add_optional_fields(self, block: EventBlock, pairing: _Pairing) -> None:
-        events, is_invocation, intern_all = block.templates, pairing.is_invocation, self._builder.values.intern_all
+        events, is_invocation, intern_all = block.templates, pairing.is_invocation, self._values.intern_all
         if [event for event in events if event.extra is not None]:
             extras = block.spread(intern_all([event.extra for event in events]))
             self._store("fields", pairing, extras, is_invocation & (extras != NONE_CODE))
@@ -285,23 +265,19 @@ class FastHistoryBuilder:
         if [event for event in events if event.error is not None]:
             self._store("error", pairing, block.spread(intern_all([event.error for event in events])), ~is_invocation)
         if [event for event in events if event.node is not UNSET]:
-            nodes = self._encode_labels(block, [None if event.node is UNSET else event.node for event in events])
+            nodes = block.spread(intern_all([None if event.node is UNSET else event.node for event in events]))
             has_node = block.spread([event.node is not UNSET for event in events]) == 1
             self._store("node", pairing, nodes, has_node & is_invocation)
             self._store("node", pairing, nodes, has_node & ~is_invocation)  # A completion's node takes precedence.
         if [event for event in events if event.op is not None]:
-            self._store("op", pairing, self._encode_labels(block, [event.op for event in events]), is_invocation)
+            self._store("op", pairing, block.spread(intern_all([event.op for event in events])), is_invocation)
         if [event for event in events if event.workload]:
-            workloads = self._encode_labels(block, [event.workload or None for event in events])
+            workloads = block.spread(intern_all([event.workload or None for event in events]))
             self._store("workload", pairing, workloads, is_invocation)
         if any(marks := [getattr(event, "final", None) is True for event in events]):
             is_final = block.spread(marks) == 1
             indexes = self._grow_column("invoke_index")[pairing.rows[is_final & is_invocation]]
             self._final_indexes.update(indexes[indexes != UNKNOWN].tolist())
-
-    def _encode_labels(self, block: EventBlock, labels: list[str | None]) -> Integers:
-        _require(not [label for label in set(labels) if label and label[0] == ":"])
-        return block.spread(self._builder.values.intern_all(labels))
 
     def _store(self, name: str, pairing: _Pairing, numbers: Integers, is_selected: Flags) -> None:
         """Writes the numbers of the selected events into their rows of a column."""
@@ -310,31 +286,32 @@ class FastHistoryBuilder:
             self._grow_column(name)[pairing.rows[offsets]] = numbers[offsets]
 
     def _grow_column(self, name: str) -> Integers:
-        """Fills a column up with its default, and returns a view of it. The column cannot grow while that exists."""
-        column = self._builder.columns[name]
-        default = struct.pack(column.typecode, _COMPLETION_DEFAULTS.get(name, NONE_CODE))
-        if len(column) < self._row_count:
-            column.frombytes(default * (self._row_count - len(column)))
-        return np.frombuffer(column, dtype=column.typecode)
+        """Fills a column up with its default, and returns it."""
+        filled = self._columns.get(name, np.empty(0, np.int8 if name == "type" else np.int64))
+        if len(filled) < self._row_count:
+            memory = filled.base
+            if memory is None or len(memory) < self._row_count:
+                memory = np.empty(_GROWTH_FACTOR * self._row_count, filled.dtype)
+                memory[: len(filled)] = filled
+            memory[len(filled) : self._row_count] = _COMPLETION_DEFAULTS.get(name, NONE_CODE)
+            filled = self._columns[name] = memory[: self._row_count]
+        return filled
 
     def finish(self) -> History:
         """Returns the finished history. If its values are Jepsen's [key value] pairs, the keys are split off.
 
         Raises `FastPathError` if the history needs the slower, general reader.
         """
-        for name, column in self._builder.columns.items():
-            if column or name not in OPTIONAL_FIELDS:
-                self._grow_column(name)
-        columns, _ = self._builder.finish()
-        if _has_keyed_transactions(columns):
-            raise FastPathError
+        unused = {name for name in OPTIONAL_FIELDS if name not in self._columns or not self._columns[name].any()}
+        arrays: dict[str, Any] = {name: self._grow_column(name) for name in FIELDS if name not in unused}
+        columns = Columns(names=list(self._functions), values=self._values, **arrays)
         if has_jepsen_independent_tuples(columns):
             if self._has_differing_list_value:
                 raise FastPathError
             _split_key_value_pairs(columns)
         history = History.of_columns(columns)
         history.final_indexes = self._final_indexes
-        history.ignored = self._skipped.sorted_records()
+        history.ignored = self.skipped.sorted_records()
         return history
 
 
@@ -356,37 +333,6 @@ def _encode_optional_numbers(numbers: list[int | None]) -> Integers:
         return encoded
     _require(all(0 <= number < NEVER for number in numbers if number is not None))
     return _to_array([UNKNOWN if number is None else number for number in numbers])
-
-
-def _has_keyed_transactions(columns: Columns) -> bool:
-    """Checks whether the transactions have the form [key transaction], which `jepsen.independent` produces.
-
-    Only the first two-element value in the history is tested. See `unwrap_jepsen_independent_transaction`.
-    """
-    first_items, _ = columns.values.element_codes()
-    pair_codes = columns.value[first_items[columns.value] >= 0]
-    if not len(pair_codes):
-        return False
-    pair = columns.values[int(pair_codes[0])]
-    return unwrap_jepsen_independent_transaction(pair) is not pair
-
-
-def has_jepsen_independent_tuples(columns: Columns) -> bool:
-    """Returns whether the values are [key value] pairs, as in histories from `jepsen.independent`.
-
-    This is decided by looking at the reads. Every read must be invoked with [key nil], and every successful read must
-    return a pair. In a history without keys, a read has no argument at all.
-    """
-    is_read = columns.f == columns.function_code("read")
-    if not is_read.any():
-        return False
-    arguments = columns.value[is_read]
-    if not arguments.all():
-        return False
-    first_items, second_items = columns.values.element_codes()
-    results = columns.result[is_read & (columns.type == OK_CODE)]
-    is_key_and_nil = (first_items[arguments] >= 0) & (second_items[arguments] == NONE_CODE)
-    return bool(np.all(is_key_and_nil) and np.all(first_items[results] >= 0))
 
 
 def _split_key_value_pairs(columns: Columns) -> None:

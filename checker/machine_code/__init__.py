@@ -1,0 +1,1 @@
+"""Runs the checker's inner loops as machine code, which numba compiles once and llvmlite loads."""
