@@ -15,26 +15,30 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, pairwise
 from pathlib import Path
+from types import NoneType
 from typing import Any, overload
 
 import msgspec
 import numpy as np
 
+from .garbage_collection import pause_cycle_collector
 from .history_columns import (
     EXTRA_FIELDS,
     FAIL_CODE,
+    FIELDS,
     INFO_CODE,
     NAMED_PROCESS_BASE,
     NEVER,
     OK_CODE,
+    OPTIONAL_FIELDS,
     UNKNOWN,
     Columns,
-    ColumnsBuilder,
     list_distinct_codes,
+    pack_integers,
 )
 from .ignored_input import Ignored
 from .questions import InputError
-from .value_interning import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
+from .value_interning import NONE_CODE, TOO_DEEP, Integers, ValueTable, is_too_deep, short_repr, thaw
 from .value_interning import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 
 INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
@@ -313,30 +317,87 @@ class ColumnarOperations(Sequence[Op]):
 
 
 class HistoryBuilder:
-    """Collects operations, in any order, directly into columns, so that a loader need not hold a list of them all."""
+    """Collects operations, in any order, into columns, so that a loader need not hold a list of them all."""
 
     def __init__(self) -> None:
-        self.columns = ColumnsBuilder()
+        self._values = ValueTable()
+        self._functions: dict[str, int] = {}
+        self._blocks: dict[str, list[Integers]] = {name: [pack_integers([])] for name in FIELDS}
+        self._pending: list[Op] = []
         self._inexact_ops: dict[int, Op] = {}
         self._row_count = 0
 
     def add(self, op: Op) -> None:
-        try:
-            row, is_exact = _encode_operation(op, self.columns)
-        except RecursionError:
-            raise HistoryError(TOO_DEEP, op.line) from None
-        if not is_exact:
-            self._inexact_ops[self._row_count] = op
-        self.columns.add(row)
-        self._row_count += 1
+        self._pending.append(op)
+        if len(self._pending) == OPS_PER_BLOCK:
+            self._encode_pending()
+
+    def add_all(self, operations: Iterable[Op]) -> HistoryBuilder:
+        operations = iter(operations)
+        while block := list(islice(operations, OPS_PER_BLOCK)):
+            self._pending += block
+            self._encode_pending()
+        return self
+
+    def _encode_pending(self) -> None:
+        """Works column by column, which takes a third of the time."""
+        operations, self._pending = self._pending, []
+        for name, items in zip(
+            Op.__struct_fields__, zip(*map(msgspec.structs.astuple, operations), strict=True), strict=False
+        ):
+            try:
+                numbers, inexact_offsets = self._encode_column(name, items)
+            except RecursionError:
+                line = next((op.line for op in operations if is_too_deep(getattr(op, name))), None)
+                raise HistoryError(TOO_DEEP, line) from None
+            self._blocks[name].append(pack_integers(numbers))
+            self._inexact_ops |= {self._row_count + offset: operations[offset] for offset in inexact_offsets}
+        self._row_count += len(operations)
+
+    def _encode_column(self, name: str, items: Sequence[Any]) -> tuple[Sequence[int], Iterable[int]]:
+        """Returns the numbers, and the offsets of those that have lost information."""
+        if name == "f":
+            codes = {f: self._functions.setdefault(f, len(self._functions)) for f in dict.fromkeys(items)}
+            return list(map(codes.__getitem__, items)), ()
+        if name == "type":
+            return list(map(_TYPE_CODES.__getitem__, items)), ()
+        if name in {"invoked", "returned"}:
+            return [NEVER if position is None else position for position in items], ()
+        types = set(map(type, items))
+        if name == "process" or name in _NUMBERS_FOR_NONE:
+            known = items if types == {int} else [item for item in items if item is not None]
+            if types <= {int, NoneType} and min(known, default=0) >= 0 and max(known, default=0) < NEVER:
+                return items if known is items else [UNKNOWN if item is None else item for item in items], ()
+            encoded = list(map(self._encode_process if name == "process" else _encode_number, items))
+            return [number for number, _ in encoded], [offset for offset, each in enumerate(encoded) if not each[1]]
+        if types == {NoneType}:
+            return [NONE_CODE] * len(items), ()
+        if name == "key" and not types <= {int, str}:
+            # Keys and values share one table, in which (1, 2) and [1, 2] are the same entry. If the tuple were stored
+            # first, a later result [1, 2] would be read back as a tuple.
+            items = list(map(thaw, items))
+        elif name == "workload" or name in EXTRA_FIELDS:
+            items = [item or None for item in items]
+        return self._values.intern_all(items), ()
+
+    def _encode_process(self, process: Any) -> tuple[int, bool]:
+        if type(process) is int and -NEVER < process < NEVER:
+            return process, True
+        return NAMED_PROCESS_BASE - self._values.intern(process), isinstance(process, str)
 
     def finish(self) -> History:
         """Returns the history of all added operations. The builder must not be used afterwards."""
-        columns, order = self.columns.finish()
-        inexact_ops = self._inexact_ops
-        if order is not None and inexact_ops:
+        self._encode_pending()
+        arrays: dict[str, Any] = {name: np.concatenate(self._blocks.pop(name)) for name in FIELDS}
+        arrays = {name: column for name, column in arrays.items() if name not in OPTIONAL_FIELDS or column.any()}
+        arrays["type"] = arrays["type"].astype(np.int8)
+        invoked, inexact_ops = arrays["invoked"], self._inexact_ops
+        if not np.all(invoked[:-1] <= invoked[1:]):
+            order = np.argsort(invoked, kind="stable")
+            for name, column in arrays.items():
+                arrays[name] = column[order]
             inexact_ops = renumber_ops_for_selected_rows(inexact_ops, order)
-        return History.of_columns(columns, inexact_ops)
+        return History.of_columns(Columns(names=list(self._functions), values=self._values, **arrays), inexact_ops)
 
 
 def renumber_ops_for_selected_rows(ops_by_row: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
@@ -345,6 +406,8 @@ def renumber_ops_for_selected_rows(ops_by_row: Mapping[int, Op], rows: Integers)
     `ops_by_row` maps row numbers to the operations that cannot be stored exactly in integer columns, such as one with
     a fractional timestamp. `rows[i]` is the old number of the row that is now row i.
     """
+    if not ops_by_row:
+        return {}
     return {new_row: ops_by_row[row] for new_row, row in enumerate(rows.tolist()) if row in ops_by_row}
 
 
@@ -402,10 +465,7 @@ class History:
         """The operations as columns of integers."""
         if self._columns is None:
             assert self._op_list is not None
-            builder = HistoryBuilder()
-            for op in self._op_list:
-                builder.add(op)
-            columnar = builder.finish()
+            columnar = HistoryBuilder().add_all(self._op_list).finish()
             self._columns = columnar.columns
             self._inexact_ops = columnar.kept
         return self._columns
@@ -522,18 +582,14 @@ class History:
     def paired(numbered: Iterable[tuple[int | None, Mapping[str, Any]]]) -> History:
         """Creates a history from (line number, event) pairs. See `from_events`."""
         pairer = EventPairer()
-        completed = (op for line, event in numbered if (op := pairer.add_event(event, line)) is not None)
-        first_block = list(islice(completed, OPS_PER_BLOCK))
-        if len(first_block) < OPS_PER_BLOCK:
-            # Store a small history as a list of `Op` objects. It is converted to NumPy arrays only when needed.
-            history = History([*first_block, *pairer.unfinished_operations()])
-        else:
-            builder = HistoryBuilder()
-            for op in chain(first_block, completed):
-                builder.add(op)
-            for op in pairer.unfinished_operations():
-                builder.add(op)
-            history = builder.finish()
+
+        def iter_operations() -> Iterator[Op]:
+            for line, event in numbered:
+                if (op := pairer.add_event(event, line)) is not None:
+                    yield op
+            yield from pairer.unfinished_operations()
+
+        history = collect_operations(iter_operations())
         history.final_indexes = pairer.final_indexes
         return history
 
@@ -566,15 +622,26 @@ class History:
                 raise HistoryError(
                     f"{op.f} of process {op.process} returned at {end}, before it was called at {start}", op.line
                 )
-        # An endpoint is (time, is_return, index of the operation), so invocations sort first at equal times.
-        endpoints = [(start, False, index) for index, (start, _) in enumerate(spans)]
-        endpoints += [(end, True, index) for index, (_, end) in enumerate(spans) if end is not None]
-        endpoints.sort()
-        positions = {(is_return, index): position for position, (_, is_return, index) in enumerate(endpoints)}
-        return History(
-            msgspec.structs.replace(op, invoked=positions[False, index], returned=positions.get((True, index)))
-            for index, op in enumerate(operations)
+        # The sort is stable, so invocations come first at equal times.
+        times: list[Any] = [start for start, _ in spans] + [end for _, end in spans]
+        endpoints = sorted((endpoint for endpoint, time in enumerate(times) if time is not None), key=times.__getitem__)
+        positions: list[int | None] = [None] * len(times)
+        for position, endpoint in enumerate(endpoints):
+            positions[endpoint] = position
+        return collect_operations(
+            msgspec.structs.replace(op, invoked=invoked, returned=returned)
+            for op, invoked, returned in zip(operations, positions, positions[len(spans) :], strict=False)
         )
+
+
+def collect_operations(operations: Iterable[Op]) -> History:
+    """Stores a long history as columns, and a short one as objects, which are converted only when needed."""
+    operations = iter(operations)
+    with pause_cycle_collector():
+        first_block = list(islice(operations, OPS_PER_BLOCK))
+        if len(first_block) < OPS_PER_BLOCK:
+            return History(first_block)
+        return HistoryBuilder().add_all(chain(first_block, operations)).finish()
 
 
 def require_history_instance(history: object) -> None:
@@ -607,46 +674,13 @@ def _decode_column(columns: Columns, name: str, start: int, stop: int) -> Iterab
     return map(freeze, values) if name == "key" else values
 
 
-def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...], bool]:
-    """Encodes an operation as a row of integers. Returns the row, and True if no information was lost."""
-    intern = builder.values.intern
-    is_exact = True
-    numbers = []
-    for number in (op.invoke_index, op.return_index, op.invoke_time, op.return_time, op.line):
-        if number is None:
-            numbers.append(UNKNOWN)
-        elif -NEVER < number < NEVER:
-            numbers.append(int(number))
-            is_exact = is_exact and type(number) is int and number != UNKNOWN
-        else:
-            numbers.append(UNKNOWN)
-            is_exact = False
-    if type(op.process) is int and -NEVER < op.process < NEVER:
-        process = op.process
-    else:
-        process = NAMED_PROCESS_BASE - intern(op.process)
-        is_exact = is_exact and isinstance(op.process, str)
-    row = (
-        process,
-        builder.intern_function(op.f),
-        # Convert a tuple key such as (1, 2) to a list, so that it cannot change the type of a value. Keys and values
-        # share one table, in which (1, 2) and [1, 2] are the same entry. If the tuple were stored first, a later result
-        # [1, 2] would be read back as a tuple.
-        intern(thaw(op.key)),
-        intern(op.value),
-        intern(op.result),
-        intern(op.error),
-        _TYPE_CODES[op.type],
-        op.invoked,
-        NEVER if op.returned is None else op.returned,
-        *numbers,
-        intern(op.node),
-        intern(op.op),
-        intern(op.workload or None),
-        intern(op.fields) if op.fields else NONE_CODE,
-        intern(op.result_fields) if op.result_fields else NONE_CODE,
-    )
-    return row, is_exact
+def _encode_number(number: float | None) -> tuple[int, bool]:
+    """Returns the entry of an index, a time or a line, and True if no information was lost."""
+    if number is None:
+        return UNKNOWN, True
+    if -NEVER < number < NEVER:
+        return int(number), type(number) is int and number != UNKNOWN
+    return UNKNOWN, False
 
 
 def has_kafka_style_messages(value: Any) -> bool:

@@ -6,7 +6,7 @@ A million operations take about 230 MB while they are being read; as `Op` object
 
 from __future__ import annotations
 
-from array import array
+import struct
 from collections.abc import Sequence
 
 import msgspec
@@ -108,44 +108,6 @@ def decode_optional_int(number: int) -> int | None:
     return number
 
 
-class ColumnsBuilder:
-    """Builds `Columns` row by row. Rows can be added in any order; `finish` sorts them by invocation."""
-
-    def __init__(self) -> None:
-        self.values = ValueTable()
-        self.names: dict[str, int] = {}
-        self.columns = {name: array("q") for name in FIELDS}
-        self.columns["type"] = array("b")
-        self._appenders = [column.append for column in self.columns.values()]
-
-    def add(self, row: Sequence[int]) -> None:
-        """Adds one operation, given as integers in the order of `FIELDS`."""
-        for append, number in zip(self._appenders, row, strict=True):
-            append(number)
-
-    def intern_function(self, f: str) -> int:
-        """Returns the number that stands for a function in the `f` column, and assigns one if the function is new."""
-        return self.names.setdefault(f, len(self.names))
-
-    def finish(self) -> tuple[Columns, Integers | None]:
-        """Returns the columns, and the permutation that sorted the rows (None if they were added in order).
-
-        Do not use the builder afterwards, because the returned columns share its memory.
-        """
-        arrays = {name: self._pop_column(name) for name in FIELDS}
-        invoked = arrays["invoked"]
-        assert invoked is not None
-        order = None
-        if not np.all(invoked[:-1] <= invoked[1:]):
-            order = np.argsort(invoked, kind="stable")
-            for name, column in arrays.items():
-                if column is not None:
-                    arrays[name] = column[order]
-        return Columns(names=list(self.names), values=self.values, **arrays), order  # type: ignore[arg-type]
-
-    def _pop_column(self, name: str) -> Integers | None:
-        """Removes a column from the builder and returns it as an array, or None if it is optional and unused."""
-        column: Integers = np.frombuffer(self.columns.pop(name), dtype=np.int8 if name == "type" else np.int64)
-        if name in OPTIONAL_FIELDS and not column.any():
-            return None
-        return column
+def pack_integers(numbers: Sequence[int]) -> Integers:
+    """Is several times as fast as `np.array`. Raises `struct.error` for None, and for a number beyond 64 bits."""
+    return np.frombuffer(struct.Struct(f"{len(numbers)}q").pack(*numbers), dtype=np.int64)

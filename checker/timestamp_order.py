@@ -46,6 +46,7 @@ def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
     times = np.concatenate([columns.invoke_time, columns.return_time[completed_rows]])
 
     order = np.argsort(positions, kind="stable")
+    del positions  # A long history's peak of memory is here.
     if UNKNOWN in times:
         order = order[times[order] != UNKNOWN]
     ordered_times = times[order]

@@ -245,10 +245,10 @@ class ValueTable:
                 self._pending_nested.append(code)
         return code
 
-    def intern_all(self, values: Iterable[Any]) -> list[int]:
+    def intern_all(self, values: Iterable[Any], *, has_packed_lists: bool = False) -> list[int]:
         """Does what `intern` does for each value, but needs no call for the most common ones.
 
-        `bytes` stand for the list that `_pack_plain_list` would encode to them.
+        With `has_packed_lists`, `bytes` stand for the list that `_pack_plain_list` would encode to them.
         """
         codes, pair_codes, stored, forms = self._codes, self._pair_codes, self._stored, self._storage_forms
         result = []
@@ -270,7 +270,7 @@ class ValueTable:
                     code = pair_codes[pair] = len(stored)
                     stored.append(pair)
                     forms.append(_STORED_AS_PAIR)
-            elif kind is bytes:
+            elif kind is bytes and has_packed_lists:
                 code = self._list_codes.setdefault(value, len(stored))
                 if code == len(stored):
                     stored.append(value)
@@ -385,6 +385,14 @@ def enforce_nesting_limit(value: Any, depth: int = 1) -> None:
     if not _SCALAR_TYPES.issuperset(map(type, items)):
         for item in items:
             enforce_nesting_limit(item, depth + 1)
+
+
+def is_too_deep(value: Any) -> bool:
+    try:
+        enforce_nesting_limit(value)
+    except RecursionError:
+        return True
+    return False
 
 
 def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:

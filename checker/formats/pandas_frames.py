@@ -12,7 +12,17 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, parse_completion_value_as_result
+from ..history import (
+    EVENT_FIELDS,
+    INFO,
+    OK,
+    TYPES,
+    History,
+    HistoryError,
+    Op,
+    collect_operations,
+    parse_completion_value_as_result,
+)
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
 from .field_roles import FieldRoles
@@ -97,7 +107,7 @@ def from_frame(frame: Any, fields: FieldRoles | None = None) -> History:
         )
     operations = [_row_to_operation(row, line) for line, row in _iter_rows(frame)]
     if has_positions:
-        return History(operations)
+        return collect_operations(operations)
     return History.from_intervals(operations)
 
 

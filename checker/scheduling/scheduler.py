@@ -79,11 +79,6 @@ class KeyScheduler:
             # useful message in which the fast algorithms explained why they reached no verdict.
             return
         self._check_each_object_once(self._undecided_checks(), hard=True)
-        if len(self._checks) > 1 and self._worker_count > 1:
-            # Each worker gets only a share of the memory budget. If a key's check ran out of memory, retry it in this
-            # process, where the whole budget is available.
-            retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
-            self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
     def _check_each_object_once(self, checks: Sequence[KeyCheck], *, hard: bool) -> None:
         """Checks each key once.
@@ -101,6 +96,9 @@ class KeyScheduler:
                 self._model, remaining, workers=self._worker_count, hard=hard, meter=self._meter
             )
             workers.run(make_share, lambda check: self._record_key_result(check, hard=hard))
+            # Each worker gets only a share of the memory budget, and this process all of it.
+            retries = [check for check in remaining if check.verdict == UNKNOWN and check.result.out_of_memory]
+            self._check_in_process(retries, self._divide_budget(len(retries)), hard=hard, until_seconds=math.inf)
 
     def _check_in_process(
         self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
 
-_THRESHOLD_STACK = [100_000]
-"""A stack of thresholds for using numba, of which the last one applies.
-
-A function is compiled if its array arguments have at least this many elements in total. At the default threshold, plain
-Python takes about as long as loading machine code.
-"""
+_THRESHOLD_STACK = [20_000]
+"""A stack of thresholds, of which the last one applies: a call with fewer elements in its arrays is interpreted."""
+_ELEMENTS_TO_LOAD = 100_000
+"""Larger calls are interpreted too, until they add up to this many elements, which take as long as loading llvmlite."""
+_elements_by_kernel: Counter[Callable[..., int]] = Counter()
 
 
 @contextlib.contextmanager
@@ -46,7 +46,7 @@ def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> 
     The function runs as plain Python on a small input, and is compiled on a large one. Each argument is a number, an
     array, or a named tuple of numbers and arrays. The function may modify the arrays in place.
     """
-    if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
+    if _is_worth_compiled_code(kernel, sum(map(len, _find_arrays_in_arguments(arguments)))):
         from ..machine_code import kernels
 
         return kernels.kernel(kernel)(*arguments)
@@ -57,6 +57,13 @@ def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> 
             if isinstance(array, np.ndarray):
                 array[:] = values
     return result
+
+
+def _is_worth_compiled_code(kernel: Callable[..., int], element_count: int) -> bool:
+    if element_count < _THRESHOLD_STACK[-1]:
+        return False
+    _elements_by_kernel[kernel] += element_count
+    return _elements_by_kernel[kernel] >= _ELEMENTS_TO_LOAD or len(_THRESHOLD_STACK) > 1
 
 
 def _find_arrays_in_arguments(arguments: tuple[Any, ...]) -> list[Any]:

@@ -27,6 +27,7 @@ from ...history_columns import (
     OPTIONAL_FIELDS,
     UNKNOWN,
     Columns,
+    pack_integers,
 )
 from ...ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ...value_interning import NONE_CODE, Flags, Integers, ValueTable
@@ -92,7 +93,7 @@ class EventBlock(msgspec.Struct):
 
     def spread(self, numbers: Sequence[int]) -> Integers:
         """Turns a number for each template into a number for each event."""
-        return _to_array(numbers)[self.template_picks]
+        return pack_integers(numbers)[self.template_picks]
 
     def encode_numbers(self, name: str, alias: str) -> Integers:
         """Returns the field `name` of each event, or `alias` where that is absent. None becomes UNKNOWN."""
@@ -227,7 +228,7 @@ class FastHistoryBuilder:
         """Stores keys, arguments and results. The rules are those of `history.parse_completion_value_as_result`."""
         values, is_invocation = block.values, pairing.is_invocation
         is_stored = is_invocation | (pairing.types == OK_CODE)
-        pairs = [value for value in values if type(value) is list and len(value) == 2 and type(value[1]) is list]
+        pairs = [value for value in values if type(value) is list and value and type(value[-1]) is list]
         _require(all(unwrap_jepsen_independent_transaction(pair) is pair for pair in pairs))
         picks, spread = np.unique(block.value_picks[~is_stored], return_inverse=True)
         has_messages = [has_kafka_style_messages(block.decode_value(pick)) for pick in picks.tolist()]
@@ -235,7 +236,9 @@ class FastHistoryBuilder:
         is_used = np.zeros(len(values), dtype=np.bool_)
         is_used[block.key_picks] = is_used[block.value_picks[is_stored]] = True
         codes = np.full(len(values), UNKNOWN)
-        codes[is_used] = _to_array(self._values.intern_all(compress(values, is_used.tobytes())))
+        codes[is_used] = pack_integers(
+            self._values.intern_all(compress(values, is_used.tobytes()), has_packed_lists=True)
+        )
 
         keys, value_codes = codes[block.key_picks], codes[block.value_picks]
         self._store("key", pairing, keys, is_invocation)
@@ -320,19 +323,14 @@ def _require(condition: object) -> None:
         raise FastPathError
 
 
-def _to_array(numbers: Sequence[int | None]) -> Integers:
-    """Is several times as fast as `np.array`. Raises `struct.error` for None, and for a number beyond 64 bits."""
-    return np.frombuffer(struct.Struct(f"{len(numbers)}q").pack(*numbers), dtype=np.int64)
-
-
 def _encode_optional_numbers(numbers: list[int | None]) -> Integers:
     """Encodes None as UNKNOWN. Raises `FastPathError` for a number that is negative or too large for a column."""
     with suppress(struct.error):
-        encoded = _to_array(numbers)
+        encoded = pack_integers(numbers)
         _require(encoded.min() >= 0 and encoded.max() < NEVER)
         return encoded
     _require(all(0 <= number < NEVER for number in numbers if number is not None))
-    return _to_array([UNKNOWN if number is None else number for number in numbers])
+    return pack_integers([UNKNOWN if number is None else number for number in numbers])
 
 
 def _split_key_value_pairs(columns: Columns) -> None:

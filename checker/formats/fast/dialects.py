@@ -10,8 +10,7 @@ import msgspec
 from .. import jepsen, jsonl
 from ..edn import parse_first_value, parse_top_level_values
 from .events import FastPathError
-from .packing import COLUMNS, EDN, JSON
-from .scanner import COLUMNS_MARK
+from .packing import COLUMNS, COLUMNS_MARK, EDN, JSON
 
 _MARK = bytes([COLUMNS_MARK])
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
@@ -20,9 +19,7 @@ _OP_TAG = b"#jepsen.history.Op"
 _LOG_PREFIX = re.compile(
     rb"\n(?:INFO +jepsen\.util - "
     rb"|INFO \[[0-9 :,.-]+\] jepsen worker [0-9]+ - jepsen\.(?:util|print) "
-    rb"|[0-9][0-9-]* [0-9:,.]+\{\w+\}\s+INFO\s+\[jepsen worker [0-9]+\] jepsen\.(?:util|print): )".replace(
-        rb"\s", rb"[ \t]"
-    )
+    rb"|[0-9][0-9-]* [0-9:,.]+\{\w+\}[ \t]+INFO[ \t]+\[jepsen worker [0-9]+\] jepsen\.(?:util|print): )"
 )
 
 

@@ -21,6 +21,8 @@ Bytes: TypeAlias = npt.NDArray[np.uint8]
 
 JSON, EDN, COLUMNS = range(3)
 """The syntaxes. `COLUMNS` is EDN in which a tab ends a column."""
+COLUMNS_MARK = 1
+"""In the syntax `COLUMNS`, a line starts with this byte. The process, type, function and value follow."""
 REFUSED = -1
 TOKEN_EXTENSION, SET_EXTENSION = 1, 2
 MAX_GROWTH = 8

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from types import GenericAlias
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import numpy as np
@@ -24,11 +24,13 @@ from ...value_interning import Integers
 from ..input_limits import exempt_from_memory_budget
 from ..reader_helpers import OTHER_LOG_LINE, OTHER_LOG_LINES, TruncatedInputError, strip_edn_keyword_colons
 from ..source import Source
-from . import scanner
 from .builder import EventBlock, FastHistoryBuilder
 from .dialects import DIALECTS, Dialect
 from .events import FastEvent, FastPathError, convert_event, decode_events
 from .packing import JSON, REFUSED, SET_EXTENSION
+
+if TYPE_CHECKING:
+    from .scanner import ScannedLines
 
 _SIZES_TO_SCAN = {True: (1 << 21, 1 << 24), False: (1 << 17, 1 << 21)}
 """For JSON and for the rest: from which number of bytes it pays to load the scanner, and to compile it."""
@@ -40,9 +42,7 @@ def read_history(source: Source, format_name: str) -> History:
     reader = _Reader(DIALECTS[format_name]())
     is_json = reader.dialect.syntax == JSON
     to_load, to_compile = _SIZES_TO_SCAN[is_json]
-    with exempt_from_memory_budget():
-        if uses_scanner := not source.fits_in(to_load) and (scanner.is_compiled() or not source.fits_in(to_compile)):
-            scanner.scan_lines(b"", JSON)
+    uses_scanner = not source.fits_in(to_load) and _load_scanner(may_compile=not source.fits_in(to_compile))
     if not uses_scanner and not is_json:
         raise FastPathError
     try:
@@ -57,9 +57,20 @@ def read_history(source: Source, format_name: str) -> History:
         raise FastPathError from None
 
 
-def _scan_ahead(source: Source, dialect: Dialect) -> Iterator[tuple[bytes, scanner.ScannedLines]]:
+def _load_scanner(*, may_compile: bool) -> bool:
+    from . import scanner
+
+    with exempt_from_memory_budget():
+        if is_available := scanner.is_compiled() or may_compile:
+            scanner.scan_lines(b"", JSON)
+    return is_available
+
+
+def _scan_ahead(source: Source, dialect: Dialect) -> Iterator[tuple[bytes, ScannedLines]]:
     """Scans the next block on another core, which machine code can use, while the caller works on this one."""
     from concurrent.futures import ThreadPoolExecutor
+
+    from . import scanner
 
     with ThreadPoolExecutor(1) as pool:
         earlier = None
@@ -93,7 +104,7 @@ class _Reader:
         self._builder.add_events(EventBlock.from_events(events), self._next_line + np.arange(len(events)))
         self._next_line += len(events)
 
-    def add_scanned_block(self, block: bytes, scanned: scanner.ScannedLines) -> None:
+    def add_scanned_block(self, block: bytes, scanned: ScannedLines) -> None:
         if not block.isascii():
             block.decode()  # Plain lists are never decoded.
         decode: Callable[..., Any] = partial(msgspec.msgpack.decode, ext_hook=self._decode_extension)

@@ -21,6 +21,7 @@ from .packing import (
     CLOSE_MAP,
     COLON,
     COLUMNS,
+    COLUMNS_MARK,
     COMMA,
     EDN,
     JSON,
@@ -45,8 +46,6 @@ from .packing import (
 )
 
 NUMBER_FIELDS = ("i", "index", "t", "time", "process")
-COLUMNS_MARK = 1
-"""In the syntax `COLUMNS`, a line starts with this byte. The process, type, function and value follow."""
 
 _FIELDS = (*NUMBER_FIELDS, "key", "value", "type", "f", "node", "op", "workload", "client")
 _T, _TIME, _PROCESS, _KEY, _VALUE, _TYPE, _F = range(2, 9)

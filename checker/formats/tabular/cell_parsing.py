@@ -15,6 +15,7 @@ from ..edn import EdnError, parse_first_value
 
 _NULL_WORDS = frozenset({"", "nil", "<nil>", "(nil)", "null", "none"})
 _BOOLEANS = {"true": True, "false": False}
+_SPECIAL_WORDS = _NULL_WORDS | set(_BOOLEANS)
 _INTEGER = re.compile(r"[+-]?(0|[1-9]\d*)(\.0+)?")
 _DECIMAL = re.compile(r"[+-]?\d+\.\d+")
 _GROUPED_DIGITS = re.compile(r"-?[1-9]\d{0,2}([.,' \u202f]\d{3})+")
@@ -45,6 +46,10 @@ def strip_and_lowercase_cell(cell: Any) -> str:
     return unicodedata.normalize("NFKC", str(cell)).strip().casefold()
 
 
+def is_filled(cell: Any) -> bool:
+    return bool(cell.strip()) if isinstance(cell, str) else cell is not None
+
+
 def parse_cell_value(cell: Any) -> Any:
     """Parses a number, a boolean, null, or a collection in JSON, Python or EDN syntax. Other text stays a string.
 
@@ -54,6 +59,11 @@ def parse_cell_value(cell: Any) -> Any:
         return int(cell)  # Spreadsheets store all numbers as floats.
     if not isinstance(cell, str):
         return cell
+    if cell.isascii():  # Most cells are plain numbers or words.
+        if cell.isdigit() and cell[0] != "0":
+            return int(cell)
+        if cell[:1].isalpha() and cell.lower().rstrip() not in _SPECIAL_WORDS:
+            return cell.rstrip()
     text = unicodedata.normalize("NFC", cell).replace("\u00a0", " ").strip()
     # Numbers typed on a Chinese or Japanese keyboard may have full-width digits or a Unicode minus sign. Convert these
     # characters to ASCII.

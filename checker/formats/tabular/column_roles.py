@@ -9,13 +9,14 @@ import re
 import unicodedata
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ...history import HistoryError
 from ...questions import make_field_answer
 from ..http_status import are_http_statuses, is_http_status_field_name
-from ..input_limits import iter_with_budget_checks
-from .cell_parsing import is_status_word, strip_and_lowercase_cell
+from ..input_limits import raise_if_read_budget_exhausted
+from .cell_parsing import is_filled, is_status_word, strip_and_lowercase_cell
 from .timestamps import UNITS
 
 PLACEHOLDER_PREFIX = "(declared) "
@@ -161,8 +162,9 @@ def _group_by_role(
     candidates: dict[str, list[Column]] = {}
     extra_columns = []
     for position, name in enumerate(names):
-        cells = [row[position] for row in iter_with_budget_checks(rows) if strip_and_lowercase_cell(row[position])]
-        if not cells or (has_positions and _INDEX_OR_TIME_COLUMN.fullmatch(name)):
+        raise_if_read_budget_exhausted()
+        cells = list(map(itemgetter(position), rows))
+        if not any(map(is_filled, cells)) or (has_positions and _INDEX_OR_TIME_COLUMN.fullmatch(name)):
             continue
         role, unit_ns = parse_column_name(name)
         if has_positions and name in _POSITION_COLUMNS:
@@ -188,10 +190,10 @@ def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) 
 
     For example, a column named "type" may hold "read" and "write". A column named "result" may hold "ok" and "fail".
     """
-    if role == "type" and is_http_status_field_name(name) and are_http_statuses(cells):
+    if role == "type" and is_http_status_field_name(name) and are_http_statuses(filter(is_filled, cells)):
         # Treat a column of HTTP statuses as unrecognized for now. `set_outcomes_from_http_statuses` reads it later.
         return None
-    if role in {"f", "result"} and all(map(is_status_word, cells)):
+    if role in {"f", "result"} and all(map(is_status_word, filter(is_filled, cells))):
         return "type"
     if strip_and_lowercase_cell(name) == "type" and not any(map(is_status_word, cells)):
         return "f"

@@ -7,6 +7,7 @@ import io
 import re
 from itertools import islice
 
+from ...garbage_collection import pause_cycle_collector
 from ...history import History, HistoryError
 from ...ignored_input import Ignored, IgnoredKind
 from .. import input_limits
@@ -66,8 +67,8 @@ def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[
         for cells in input_limits.iter_with_budget_checks(islice(reader, max_rows)):
             if separator == "|" and len(cells) > 1 and not cells[0] and not cells[-1]:
                 cells = cells[1:-1]  # A Markdown row starts and ends with the separator.
-            cells = [cell.strip() for cell in cells]
-            is_markdown_rule = cells and all(map(_MARKDOWN_RULE.fullmatch, cells))
+            cells = list(map(str.strip, cells))
+            is_markdown_rule = cells and "-" in cells[0] and all(map(_MARKDOWN_RULE.fullmatch, cells))
             if not is_markdown_rule:
                 rows.append(TableRow(reader.line_num, cells))
     except csv.Error as error:
@@ -76,6 +77,7 @@ def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[
     return rows
 
 
+@pause_cycle_collector()
 def load_csv(source: Source) -> History:
     """Reads a history from CSV or a Markdown table. Raises `HistoryError` if the table is not a valid history."""
     text = source.text()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import Any, NamedTuple, TypeVar
 
 from ...history import (
@@ -35,6 +35,7 @@ from ..writer_helpers import ECHOED_FUNCTIONS
 from .cell_parsing import (
     CellError,
     is_failure_word,
+    is_filled,
     is_status_word,
     normalize_event_type,
     parse_cell_of_unknown_column,
@@ -57,6 +58,7 @@ from .column_roles import (
 from .timestamps import (
     UNITS,
     Timestamp,
+    convert_digit_columns_to_ns,
     convert_time_columns_to_ns,
     find_time_with_possible_thousands_separator,
     is_never_returned_sentinel,
@@ -213,7 +215,7 @@ class TableRow(NamedTuple):
     cells: Sequence[Any]
 
     def is_blank(self) -> bool:
-        return not any(map(strip_and_lowercase_cell, self.cells))
+        return not any(map(is_filled, self.cells))
 
 
 def count_header_columns(header: Sequence[Any]) -> int:
@@ -228,7 +230,8 @@ def read_history_from_table(rows: Sequence[TableRow], header_index: int, *, deci
     """
     header = rows[header_index].cells
     width = count_header_columns(header)
-    body = [_trim_row(row, width) for row in iter_with_budget_checks(rows[header_index + 1 :]) if not row.is_blank()]
+    filled_rows = filterfalse(TableRow.is_blank, iter_with_budget_checks(rows[header_index + 1 :]))
+    body = [row if len(row.cells) == width else _trim_row(row, width) for row in filled_rows]
     history = _TableReader(body, header[:width], decimal_comma=decimal_comma).read_history()
     lines_above = [row.number for row in rows[:header_index] if not row.is_blank()]
     if lines_above:
@@ -462,8 +465,9 @@ class _TableReader:
         operations = []
         for index, (row, f) in enumerate(iter_with_budget_checks(zip(self._rows, functions, strict=True))):
             assert f is not None
-            value = unwrap_jepsen_independent_transaction(values[index])
-            result = unwrap_jepsen_independent_transaction(results[index])
+            value, result = values[index], results[index]
+            if type(value) is list or type(result) is list:
+                value, result = map(unwrap_jepsen_independent_transaction, (value, result))
             if f not in functions_with_results and self._is_result_in_value_column(f):
                 result = value
             elif "value" not in self._columns and f in ECHOED_FUNCTIONS and not isinstance(result, bool):
@@ -483,9 +487,9 @@ class _TableReader:
                     invoked=0,
                     invoke_time=start,
                     return_time=end,
-                    node=self._get_node(row),
+                    node=self._node_column and self._get_node(row),
                     line=row.number,
-                    fields=self._extra_fields(row),
+                    fields=self._extra_fields(row) if self._extra_columns else None,
                     result_fields=result_fields,
                 )
             )
@@ -497,7 +501,7 @@ class _TableReader:
         Raises `HistoryError` if the row has an error or a result that looks like a failure, but the table has no status
         column to give the outcome.
         """
-        if status == OK and is_never_returned_sentinel(row.cells[self._columns["end"].position]):
+        if status == OK and end is None and is_never_returned_sentinel(row.cells[self._columns["end"].position]):
             return INFO
         result_column = self._columns.get("result")
         if (
@@ -559,14 +563,13 @@ class _TableReader:
         """Returns the validated process ID of a row. If the table has no process column, each row gets its own ID."""
         if "process" not in self._columns:
             return row_index
-        if isinstance(process, int | str) and not isinstance(process, bool):
+        if isinstance(process, (int, str)) and not isinstance(process, bool):
             return process
         raise HistoryError(f"{process!r} is not a process: expected a number or a name", self._rows[row_index].number)
 
     def _parse_value_column(self, role: str) -> Sequence[Any]:
         if self._typed_cells and role in self._columns:
-            position = self._columns[role].position
-            return [row.cells[position] for row in self._rows]
+            return self._list_cells(self._columns[role])
         return self._parse_column(role, parse_cell_value)
 
     def _parse_column(self, role: str, parse: Callable[[Any], _T]) -> Sequence[_T | None]:
@@ -577,17 +580,20 @@ class _TableReader:
         column = self._columns.get(role)
         if column is None:
             return [None] * len(self._rows)
+        cells = self._list_cells(column)
+        is_text = set(map(type, cells)) == {str}  # Other cells can be equal and yet differ, as 1 and true do.
+        distinct_cells = list(dict.fromkeys(cells)) if is_text else cells
         values: list[_T | None] = []
-        for row in iter_with_budget_checks(self._rows):
-            cell = row.cells[column.position]
-            if not strip_and_lowercase_cell(cell):
-                values.append(None)
-                continue
+        for cell in iter_with_budget_checks(distinct_cells):
             try:
-                values.append(parse(cell))
+                values.append(parse(cell) if is_filled(cell) else None)
             except CellError as error:
+                row = self._rows[cells.index(cell) if is_text else len(values)]
                 raise HistoryError(f"column {column.name!r}: {error}", row.number) from None
-        return values
+        return list(map(dict(zip(distinct_cells, values, strict=True)).__getitem__, cells)) if is_text else values
+
+    def _list_cells(self, column: Column) -> list[Any]:
+        return [row.cells[column.position] for row in self._rows]
 
     def _parse_time_columns(self, *roles: str) -> Sequence[Sequence[int | None]]:
         """Parses the given time columns, such as "start" and "end", into nanoseconds.
@@ -596,6 +602,11 @@ class _TableReader:
         """
         columns = [self._columns[role] for role in roles if role in self._columns]
         units_ns = [column.unit_ns for column in columns]
+        if len(columns) == len(roles) and (
+            converted := convert_digit_columns_to_ns(map(self._list_cells, columns), units_ns)
+        ):
+            self._warnings += converted[1].warnings()
+            return converted[0]
         try:
             timestamps = [self._parse_column(role, _TIME_PARSERS[role]) for role in roles]
             if not self._typed_cells:

@@ -26,7 +26,7 @@ import numpy as np
 import numpy.typing as npt
 
 from ...history import History, HistoryError
-from ...history_columns import UNKNOWN
+from ...history_columns import NEVER, UNKNOWN
 from ...timestamp_order import can_order_by_time
 from ...value_interning import Integers
 from ..input_limits import exempt_from_memory_budget
@@ -103,7 +103,7 @@ class TimeUnit(NamedTuple):
     nanoseconds: int | None = 1
     guessed_name: str | None = None
 
-    def convert(self, number: Decimal) -> int:
+    def convert(self, number: Decimal | int) -> int:
         """Converts a time to nanoseconds.
 
         Raises `CellError` if the history uses Unix timestamps, but this number is not a plausible one.
@@ -209,6 +209,26 @@ def convert_time_columns_to_ns(
             unit = TimeUnit(unit_ns)
         converted_columns.append([None if timestamp is None else unit.convert(timestamp[1]) for timestamp in column])
     return converted_columns, inferred_unit
+
+
+def convert_digit_columns_to_ns(
+    columns: Iterable[Sequence[Any]], units_ns: Sequence[int | None]
+) -> tuple[list[list[int | None]], TimeUnit] | None:
+    """A shortcut for `convert_time_columns_to_ns`. Returns None unless all cells are digits, and nothing is wrong."""
+    numbers_by_column: list[list[int | None]] = []
+    for cells in columns:
+        if set(map(type, cells)) != {str} or not (text := "".join(cells)).isascii() or not text.isdigit():
+            return None
+        numbers_by_column.append([int(cell) if cell else None for cell in cells])
+    known = [number for numbers in numbers_by_column for number in numbers if number is not None]
+    if len({unit_ns is None for unit_ns in units_ns}) > 1 or max(known) >= NEVER or JAVASCRIPT_NEVER in known:
+        return None
+    inferred_unit = infer_time_unit(np.array(known, dtype=float)) if None in units_ns else TimeUnit()
+    for numbers, unit_ns in zip(numbers_by_column, units_ns, strict=True):
+        unit = TimeUnit(unit_ns) if unit_ns else inferred_unit
+        if unit.nanoseconds != 1:
+            numbers[:] = [None if number is None else unit.convert(number) for number in numbers]
+    return numbers_by_column, inferred_unit
 
 
 def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
