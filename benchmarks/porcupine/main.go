@@ -2,7 +2,7 @@
 // Build it with `go mod tidy && go build`.
 //
 // For register and kv (benchmarks/checker.py), FILE has one operation a line: key, function, argument, answer or second
-// argument, invocation, return (-1: never answered), separated by tabs. For jsonl (benchmarks/whole_command.py), it has
+// argument, invocation, return (-1: never answered), separated by tabs. For jsonl (benchmarks/census/), it has
 // the events of registers, as `splitbrain check` reads them.
 package main
 

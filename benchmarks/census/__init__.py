@@ -1,0 +1,1 @@
+"""Times every command and the Python API, beside an earlier release and Porcupine."""
