@@ -23,14 +23,12 @@ _SEPARATOR = re.compile(r"[\s,]*")
 
 def read_events(text: str) -> NumberedEvents:
     """Yields one event per line. Invalid JSON raises `HistoryError`, or `TruncatedInputError` in the last line."""
+    decoder = json.JSONDecoder(parse_constant=convert_nan_or_infinity_to_string)
     for number, line, is_last in iter_numbered_lines(text):
         if not line.strip():
             continue
         try:
-            yield (
-                number,
-                _restore_precise_times(json.loads(line, parse_constant=convert_nan_or_infinity_to_string), line),
-            )
+            yield number, _restore_precise_times(decoder.decode(line), line)
         except ValueError as error:
             message = f"expected one JSON object per line, this is {line[:40]!r} ({_describe_error(error)})"
             raise make_malformed_line_error(message, number, is_last=is_last) from None
