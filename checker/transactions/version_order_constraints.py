@@ -6,17 +6,18 @@ least one possible order of the writes creates no dependency cycle that the mode
 `OrderFacts` holds what the history proves. `OrderConstraints` turns those facts into a graph of transactions, with
 edges that mean "must come before". Two searches try to order the transactions in that graph:
 
-- `greedy_serial_order.py` is fast, but may miss a solution.
-- `version_order_search.py` is exact, but can handle only a limited number of transactions.
+- `serial_order_search.py` is fast, but finds only serial orders, and may give up.
+- `version_order_search.py` decides every consistency model, but can handle only a limited number of transactions.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from .transaction_table import NEVER, TransactionTable
+import numpy as np
+
+from .transaction_table import Ints, TransactionTable
 
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
@@ -100,10 +101,11 @@ class OrderConstraints:
     - `writers[key]` lists the nodes that write the key.
     - `readers[key][writer]` lists the nodes that read that writer's value. No other write of the key may come between
       the writer and these readers.
-    - `time_hints[node]` is the event index at which the node probably ran.
+    - `commits_by_return` lists the last node of each transaction, in the order of their returns.
     """
 
-    def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str) -> None:
+    def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str, max_lag: int | None = None) -> None:
+        """With `max_lag`, a transaction also follows those that returned more than this many events before it began."""
         table = facts.table
         txns = facts.transactions()
         # Snapshot isolation allows a dependency cycle if it has two anti-dependency (rw) edges in a row. The search
@@ -129,23 +131,24 @@ class OrderConstraints:
         self._commit_node = {txn: node + self._nodes_per_txn - 1 for txn, node in self._begin_node.items()}
         self._begin_node[INITIAL] = self._commit_node[INITIAL] = self._initial_node
 
-        self.time_hints = [int(table.invoked[txn]) for txn in txns for _ in range(self._nodes_per_txn)]
-        for txn in txns:
-            if table.returned[txn] < NEVER:
-                self.time_hints[self._commit_node[txn]] = int(table.returned[txn])
-        self.time_hints.append(-1)
+        self.node_count = self._initial_node + 1
+        by_return = np.array(txns, np.int64)[np.argsort(table.returned[txns], kind="stable")]
+        self.commits_by_return = [self._commit_node[txn] for txn in by_return.tolist()]
 
-        self.edges = [(self._initial_node, self._begin_node[txn]) for txn in txns]
+        # Real-time edges come first: the search follows the first edge, and these lead straight to a wrong guess.
+        self.edges: list[tuple[int, int]] = []
+        if suffix == REALTIME_SUFFIX:
+            max_lag = 0
+        if max_lag is not None:
+            self._add_realtime_edges(table.invoked[txns] - max_lag, table.returned[by_return])
+        if suffix == PROCESS_SUFFIX:
+            self._add_process_edges(table)
+        self.edges += [(self._initial_node, self._begin_node[txn]) for txn in txns]
         self.edges += [
             (self._commit_node[order.earlier], self._begin_node[order.later]) for order in facts.write_orders
         ]
         if is_split:
             self.edges += [(self._begin_node[txn], self._commit_node[txn]) for txn in txns]
-        if suffix == PROCESS_SUFFIX:
-            self._add_process_edges(table)
-        elif suffix == REALTIME_SUFFIX:
-            self._add_realtime_edges(table)
-            self._add_realtime_version_edges(facts)
 
         self.writers: list[list[int]] = []
         self.readers: list[dict[int, list[int]]] = []
@@ -153,13 +156,9 @@ class OrderConstraints:
         if is_split:
             self._add_write_locks()
 
-    def transactions_of(self, nodes: Iterable[int]) -> list[int]:
-        """Returns the transactions that these graph nodes belong to, in the same order and without duplicates.
-
-        Nodes that belong to no transaction are skipped.
-        """
-        indices = dict.fromkeys(node // self._nodes_per_txn for node in nodes)
-        return [self._txns[index] for index in indices if index < len(self._txns)]
+    def transactions_of(self, nodes: Iterable[int]) -> set[int]:
+        """Returns the transactions that these graph nodes belong to. Other nodes are skipped."""
+        return {self._txns[node // self._nodes_per_txn] for node in nodes if node < self._initial_node}
 
     def _add_writers_and_readers(self, facts: OrderFacts) -> None:
         key_indices: dict[int, int] = {}
@@ -195,77 +194,23 @@ class OrderConstraints:
                 self.edges.append((self._commit_node[previous_txn[process]], self._begin_node[txn]))
             previous_txn[process] = txn
 
-    def _add_realtime_edges(self, table: TransactionTable) -> None:
+    def _add_realtime_edges(self, invocations: Ints, sorted_returns: Ints) -> None:
         """Orders each transaction after all transactions that returned before it began.
 
         One edge per pair would make the graph too large. Instead, the graph gets a timeline: a chain with one extra
-        node for each moment at which a transaction returned. A transaction then needs only one incoming edge, from the
-        last such moment before it began.
+        node for each run of returns that no invocation interrupts. A transaction then needs only one incoming edge,
+        from the last such run before it began.
         """
-        completions = sorted((int(table.returned[txn]), txn) for txn in self._txns if table.returned[txn] < NEVER)
-        chain_end = len(self.time_hints) - 1
-        chain_length = 0
-        for txn in self._txns:
-            while chain_length < len(completions) and completions[chain_length][0] < table.invoked[txn]:
-                chain_end += 1
-                self.time_hints.append(-1)
-                self.edges.append((self._commit_node[completions[chain_length][1]], chain_end))
-                if chain_length:
-                    self.edges.append((chain_end - 1, chain_end))
-                chain_length += 1
-            if chain_length:
+        chain_end = None
+        linked_count = 0
+        for txn, count in zip(self._txns, np.searchsorted(sorted_returns, invocations).tolist(), strict=True):
+            if count > linked_count:
+                if chain_end is not None:
+                    self.edges.append((chain_end, self.node_count))
+                chain_end = self.node_count
+                self.node_count += 1
+                for commit in self.commits_by_return[linked_count:count]:
+                    self.edges.append((commit, chain_end))
+                linked_count = count
+            if chain_end is not None:
                 self.edges.append((chain_end, self._begin_node[txn]))
-
-    def _add_realtime_version_edges(self, facts: OrderFacts) -> None:
-        """Adds edges that order the values of each key by real time.
-
-        For example, T1 reads x = 1 and returns, and then T2 begins and reads x = 2. So 1 was written before 2. The
-        search for an order of the writes could deduce this by itself, but would need many steps.
-        """
-        for spans in _compute_access_spans(facts).values():
-            versions = sorted(
-                (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
-            )
-            # The goal is to order each writer after all transactions that certainly wrote the key earlier. One edge per
-            # pair would make the graph too large. So the loop builds a chain of helper nodes, in which node `chain_base
-            # + i` comes after the first i writers in `versions`. One edge from that node replaces i edges.
-            chain_base = len(self.time_hints) - 1
-            for index, (first_return, writer) in enumerate(versions):
-                last_invocation = spans[writer][1]
-                earlier_count = bisect_left(versions, (last_invocation, INITIAL))
-                if index and earlier_count:
-                    self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
-                # Add edges from the transactions that wrote before `writer`, but are listed after it in `versions`.
-                # That list is sorted by return time, which can differ from the order of the writes. For example,
-                # concurrent writes of 1 and 2 return in that order, but a later read sees 1. So 2 was written first.
-                #
-                # This loop is short: either there are few such transactions, or it finds a contradiction and stops.
-                for _, other_writer in versions[index + 1 : earlier_count]:
-                    self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
-                    if spans[other_writer][1] > first_return:
-                        # Real time requires each of these two writes to come before the other. So no valid order
-                        # exists, and further constraints would change nothing.
-                        break
-                self.time_hints.append(-1)
-                self.edges.append((self._commit_node[writer], chain_base + index + 1))
-                if index:
-                    self.edges.append((chain_base + index, chain_base + index + 1))
-
-
-def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
-    """Computes when each value was in use, so that a key's values can be ordered by real time.
-
-    Consider all transactions that read or wrote the value that `writer` stored in `key`. `result[key][writer]` holds
-    two event indices:
-    - The earliest return of these transactions. The value had been written by then.
-    - The latest invocation of these transactions. The value had not been overwritten by then.
-    """
-    table = facts.table
-    accesses = [(key, txn, txn) for key, txn in facts.writes]
-    accesses += [(read.key, read.writer, read.reader) for read in facts.reads]
-    spans_by_key: dict[int, dict[int, tuple[int, int]]] = {}
-    for key, writer, txn in accesses:
-        spans = spans_by_key.setdefault(key, {})
-        first_return, last_invocation = spans.get(writer, (NEVER, -1))
-        spans[writer] = min(first_return, int(table.returned[txn])), max(last_invocation, int(table.invoked[txn]))
-    return spans_by_key

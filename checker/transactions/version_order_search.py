@@ -2,8 +2,8 @@
 
 There are up to three stages:
 
-1. A greedy search without backtracking runs in roughly linear time. It almost always finds an order if one exists.
-2. If it gets stuck, an exact search examines the transactions around that point. This exposes most violations.
+1. `serial_order_search.py` finds a serial order in about linear time, or a few transactions that have none.
+2. An exact search, which works by another method, examines those transactions. This confirms most violations.
 3. Finally, the exact search examines the whole history, if the history is small enough.
 
 The exact search first deduces what it can. For example, A and B both write x, and R reads A's value. If B is known to
@@ -13,17 +13,17 @@ ones. When nothing more follows, the search picks two unordered writes and tries
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from ..budget import BudgetMeter, OutOfBudgetError
-from .greedy_serial_order import GreedyScheduler
+from .serial_order_search import SerialOrderSearch
 from .version_order_constraints import G2_ITEM, G_NONADJACENT, INITIAL, REALTIME_SUFFIX, OrderConstraints, OrderFacts
 
 _MAX_TXNS_FOR_EXACT_SEARCH = 1_000
-_MAX_STUCK_TXNS = 100
-"""The maximum number of transactions to examine first when the greedy scheduler gets stuck.
-
-The first exhaustive search covers this many unscheduled transactions, plus those that they read from and those that
-read from them.
-"""
+_MAX_SUSPECTS = 400
+"""The exact search examines the transactions at which an attempt failed only if there are at most this many."""
+_LAGS = (16, 128, 1_024, 8_192)
+"""By how many events the attempts let a transaction lag behind real time. The less, the sooner a wrong guess shows."""
 
 _WriterPair = tuple[int, int, int]
 """A key and two transactions that write it, as (key, graph node, graph node)."""
@@ -45,12 +45,14 @@ def find_txns_cyclic_in_every_version_order(
 
     Raises `UndecidedError` if the history is too large to decide, and `OutOfBudgetError` if time or memory runs out.
     """
-    stuck_txns = _schedule_greedily(facts, cycle_kind, suffix, meter)
-    if not stuck_txns:
-        return None
-    neighborhood = facts.restrict_to(_with_read_dependency_neighbors(facts, set(stuck_txns[:_MAX_STUCK_TXNS])))
-    if not has_valid_version_order(OrderConstraints(neighborhood, cycle_kind, suffix), meter):
-        return neighborhood
+    for suspects in _iter_serial_order_attempts(facts, cycle_kind, suffix, meter):
+        if not suspects:
+            return None
+        for txns in (suspects, _with_read_dependency_neighbors(facts, suspects)):
+            if len(txns) <= _MAX_SUSPECTS:
+                part = facts.restrict_to(txns)
+                if not has_valid_version_order(OrderConstraints(part, cycle_kind, suffix), meter):
+                    return part
     if len(facts.transactions()) > _MAX_TXNS_FOR_EXACT_SEARCH:
         raise UndecidedError("the search got stuck, and there are too many transactions to try every order")
     if has_valid_version_order(OrderConstraints(facts, cycle_kind, suffix), meter):
@@ -58,26 +60,27 @@ def find_txns_cyclic_in_every_version_order(
     return facts
 
 
-def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
-    """Tries to find a serial order of the transactions with a few quick attempts that never backtrack.
+def _iter_serial_order_attempts(
+    facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
+) -> Iterator[set[int]]:
+    """Searches for a serial order under ever weaker rules, and yields the transactions at which each attempt fails.
 
     The first attempt looks for a strictly serializable order, even if the consistency model is weaker. Such an order
     satisfies the weaker models too, and real-time order leaves fewer choices to get wrong. If the model allows it,
-    later attempts drop real-time order, or settle for snapshot isolation.
+    later attempts settle for snapshot isolation, and loosen real-time order until they drop it.
 
-    Returns [] on success, or else the transactions that the last attempt could not place.
+    An attempt that finds an order yields an empty set.
     """
     cycle_kinds = [G2_ITEM]
     if cycle_kind != G2_ITEM:
         cycle_kinds.append(G_NONADJACENT)
-    stuck_txns: list[int] = []
-    for attempt_kind in cycle_kinds:
-        for attempt_suffix in dict.fromkeys((REALTIME_SUFFIX, suffix)):
-            constraints = OrderConstraints(facts, attempt_kind, attempt_suffix)
-            stuck_txns = constraints.transactions_of(GreedyScheduler(constraints, meter).run_until_stuck())
-            if not stuck_txns:
-                return []
-    return stuck_txns
+    lags: list[int | None] = [0]
+    if suffix != REALTIME_SUFFIX:
+        lags += [*(lag for lag in _LAGS if lag < len(facts.table.operations)), None]
+    for max_lag in lags:
+        for attempt_kind in cycle_kinds:
+            constraints = OrderConstraints(facts, attempt_kind, suffix, max_lag)
+            yield constraints.transactions_of(SerialOrderSearch(constraints, meter).run())
 
 
 def _with_read_dependency_neighbors(facts: OrderFacts, txns: set[int]) -> set[int]:
@@ -155,7 +158,7 @@ class _PartialOrder:
     """
 
     def __init__(self, constraints: OrderConstraints) -> None:
-        node_count = len(constraints.time_hints)
+        node_count = constraints.node_count
         self._needs_serial_order = constraints.needs_serial_order
         self._readers = constraints.readers
         self._reader_bits: list[dict[int, int]] = []

@@ -7,6 +7,18 @@ from random import Random
 import pytest
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model
+from splitbrain.checker.budget import BudgetMeter
+from splitbrain.checker.transactions import analyze
+from splitbrain.checker.transactions.serial_order_search import SerialOrderSearch
+from splitbrain.checker.transactions.version_order_constraints import (
+    G2_ITEM,
+    G_NONADJACENT,
+    PROCESS_SUFFIX,
+    REALTIME_SUFFIX,
+    OrderConstraints,
+    OrderFacts,
+)
+from splitbrain.checker.transactions.version_order_search import has_valid_version_order
 from tests.support.checker import fuzz_transactions as fuzz_orders
 from tests.support.checker import transaction_histories as stores
 from tests.support.checker.transaction_histories import (
@@ -147,7 +159,7 @@ def test_large_register_histories_are_decided() -> None:
 def test_order_search_that_exhausts_the_budget_gives_unknown() -> None:
     history = stores.as_registers(stores.simulate_store(Random(2), "strict", transactions=400, clients=10))
     outcomes = set()
-    for steps in range(1_400, 1_900, 50):
+    for steps in range(1_400, 1_700, 10):
         verdict = check(history, make_model(REGISTERS), Budget(steps=steps))
         outcomes.add(verdict.verdict)
         if "an order that is strict-serializable found none" in verdict.reason:
@@ -168,3 +180,58 @@ def test_revision_in_the_read_of_an_uncommitted_transaction_is_ignored(completio
         {"process": 0, "type": kind, "f": "txn", "value": [["r", "x", None, 3]]} for kind in ("invoke", completion)
     ]
     assert _check_consistency(History.from_events(events), "serializable", REGISTERS).verdict == "valid"
+
+
+def _blind_write_history(seed: int, count: int, level: str = "strict", clients: int = 30, keys: int = 8) -> History:
+    return stores.as_registers(stores.simulate_store(Random(seed), level, count, clients, keys, 4, info_rate=0.03))
+
+
+def _collect_facts(history: History) -> OrderFacts:
+    analysis = analyze.infer_dependencies_and_find_cycles(history, BudgetMeter(Budget()), of_lists=False)
+    assert analysis.findings.build_order_facts
+    return analysis.findings.build_order_facts()
+
+
+@pytest.mark.parametrize(
+    ("level", "model", "keys"),
+    [("strict", "strict-serializable", 8), ("stale", "serializable", 8), ("stale", "serializable", 100)],
+)
+def test_blind_writes_of_many_clients_are_ordered_in_linear_steps(level: str, model: str, keys: int) -> None:
+    history = _blind_write_history(1, 6_000, level, keys=keys)
+    verdict = check(history, make_model(REGISTERS, consistency=model), Budget(steps=6 * len(history), seconds=None))
+    assert verdict.verdict == "valid"
+
+
+def test_violation_in_every_write_order_is_found_in_a_long_history() -> None:
+    ending = [
+        stores.make_transaction(parse_register_mops(text), (1 << 20) + index, (1 << 21) + index, process=1_000 + index)
+        for index, text in enumerate(["wx1", "wx2", "rx1 wy1", "rx2 wy2", "ry1 rx2", "ry2 rx1"])
+    ]
+    verdict = _check_consistency(History([*_blind_write_history(1, 6_000), *ending]), "strict-serializable")
+    assert (verdict.verdict, len(verdict.core)) == ("invalid", len(ending))
+
+
+@pytest.mark.parametrize("cycle_kind", [G2_ITEM, G_NONADJACENT])
+@pytest.mark.parametrize("suffix", ["", PROCESS_SUFFIX, REALTIME_SUFFIX])
+def test_serial_order_search_finds_a_legal_order_or_a_proof(cycle_kind: str, suffix: str) -> None:
+    meter = BudgetMeter(Budget(seconds=None))
+    outcomes = set()
+    for seed in seeds(600):
+        level = ("strict", "stale", "snapshot", "committed")[seed % 4]
+        facts = _collect_facts(_blind_write_history(seed, 40, level, clients=3 + seed % 11, keys=2 + seed % 7))
+        constraints = OrderConstraints(facts, cycle_kind, suffix)
+        search = SerialOrderSearch(constraints, meter)
+        suspects = constraints.transactions_of(search.run())
+        outcomes.add(bool(suspects))
+        if suspects:
+            assert not has_valid_version_order(OrderConstraints(facts.restrict_to(suspects), cycle_kind, suffix), meter)
+            continue
+        position = {node: index for index, node in enumerate(search.order)}
+        assert len(position) == constraints.node_count
+        assert all(position[source] < position[target] for source, target in constraints.edges)
+        for writers, readers_by_writer in zip(constraints.writers, constraints.readers, strict=True):
+            for writer, readers in readers_by_writer.items():
+                for reader in readers:
+                    earlier = [other for other in writers if position[other] < position[reader]]
+                    assert max(earlier, key=position.__getitem__) == writer
+    assert outcomes == {False, True}
