@@ -142,7 +142,7 @@ class Absence:
         miss, since = self.miss, self.miss.since
         if miss.update is not None and wrong.source is not miss.wrong[0].source:
             since = max(since, get_end(miss.update))  # This response may have become out of date later than the first.
-        progress = self.survey.progress[wrong.op.node, wrong.op.f]
+        progress = self.survey.get_progress(wrong.op)
         return wrong not in miss.disputed and progress.has_passed(since, before=wrong.op.invoked, after=after)
 
     @cached_property
@@ -244,7 +244,7 @@ def _has_moved_on(survey: Survey, key: Hashable, miss: Miss, last: Response) -> 
     sources = (final.source for final in survey.final_responses[key] if final.op.node == op.node)
     has_gone_back = isinstance(trace, RegisterTrace) and any(each and each.invoked > miss.since for each in sources)
     # What a node showed before the heal proves nothing: it may have restarted since, and still be catching up.
-    has_later_update = survey.final_progress[op.node, op.f].has_passed(miss.since, before=op.invoked)
+    has_later_update = survey.get_progress(op, only_final=True).has_passed(miss.since, before=op.invoked)
     return survey.is_final(last) and has_later_update and not has_gone_back
 
 

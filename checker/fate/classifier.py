@@ -71,8 +71,8 @@ class Classifier:
         max_ops = compute_op_limit(budget_seconds)
         self.traces = trace_keys(model, objects, suspects, max_ops)
         misses = [(key, miss) for key, trace in self.traces.items() for miss in trace.misses]
-        other_keys = [key for key in objects if key not in self.traces] if misses else []
-        survey = Survey(self.traces, trace_keys(model, objects, other_keys, max_ops).values(), final_indexes)
+        other_keys = [key for key in objects if key not in self.traces]
+        survey = Survey(self.traces, lambda: trace_keys(model, objects, other_keys, max_ops).values(), final_indexes)
         self.last_responses, self.is_final = survey.last_responses, survey.is_final
         absences = [absence for key, miss in misses for absence in split_miss(survey, key, miss)]
         collector = EvidenceCollector(absences, reads)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from functools import cached_property
 from itertools import accumulate
 
 from ..history import OK, Op
@@ -26,34 +27,76 @@ class Progress:
         return any(invoked > after and sent > position for _, invoked, sent in rows)
 
 
+_ProgressIndex = defaultdict[tuple[str | None, str], Progress]
+"""By node and kind of request, because a node may serve reads itself and forward a cas."""
+
+
 class Survey:
-    """`traces` are those of the suspect keys. The others only show what else the nodes did."""
+    """`traces` are those of the suspect keys.
+
+    The other keys only show what else the nodes did. Tracing them takes longer than the check, so `trace_others` is
+    called only if a question needs them.
+    """
 
     def __init__(
-        self, traces: Mapping[Hashable, Trace], others: Iterable[Trace], final_indexes: Collection[int]
+        self,
+        traces: Mapping[Hashable, Trace],
+        trace_others: Callable[[], Iterable[Trace]],
+        final_indexes: Collection[int],
     ) -> None:
+        self._trace_others = trace_others
         self._final_indexes = final_indexes
         self.traces = traces
         self.last_responses = {key: self._find_last_responses(trace) for key, trace in traces.items()}
         self.final_responses = {key: list(filter(self.is_final, trace.responses)) for key, trace in traces.items()}
         self.wrong_responses = {wrong for trace in traces.values() for miss in trace.misses for wrong in miss.wrong}
-        self.responses_by_node = {key: group_by_node(trace.responses) for key, trace in traces.items()}
-        self.slower_responses = dict(pair for trace in traces.values() for pair in _pair_with_slower(trace.responses))
-        all_traces = [*traces.values(), *others]
-        shown = [
+        suspects = {key: trace for key, trace in traces.items() if trace.misses}
+        self.responses_by_node = {key: group_by_node(trace.responses) for key, trace in suspects.items()}
+        self.slower_responses = dict(pair for trace in suspects.values() for pair in _pair_with_slower(trace.responses))
+
+    @cached_property
+    def _all_traces(self) -> list[Trace]:
+        return [*self.traces.values(), *self._trace_others()]
+
+    @cached_property
+    def _shown(self) -> list[tuple[Response, Op]]:
+        return [
             (response, response.source)
-            for trace in all_traces
+            for trace in self._all_traces
             for response in trace.responses
             if response.source and not response.is_repeated
         ]
-        self.sightings = [(response.op, update) for response, update in shown]
-        self.sightings.sort(key=lambda sighting: sighting[1].invoked)
-        updates = [update for trace in all_traces for update in trace.updates if update.type == OK]
-        self._update_starts = sorted(update.invoked for update in updates)
-        # By node and kind of request, because a node may serve reads itself and forward a cas.
-        self.progress = _index_progress(self.sightings)
-        self.final_progress = _index_progress((last.op, update) for last, update in shown if self.is_final(last))
-        self._acknowledgements = _index_progress((update, update) for update in updates)
+
+    @cached_property
+    def sightings(self) -> list[tuple[Op, Op]]:
+        """Pairs of a response and the update that it shows, in the order in which the updates were sent."""
+        return sorted(((response.op, update) for response, update in self._shown), key=lambda pair: pair[1].invoked)
+
+    @cached_property
+    def _updates(self) -> list[Op]:
+        return [update for trace in self._all_traces for update in trace.updates if update.type == OK]
+
+    @cached_property
+    def _update_starts(self) -> list[int]:
+        return sorted(update.invoked for update in self._updates)
+
+    @cached_property
+    def _progress(self) -> _ProgressIndex:
+        return _index_progress(self.sightings)
+
+    @cached_property
+    def _final_progress(self) -> _ProgressIndex:
+        return _index_progress((last.op, update) for last, update in self._shown if self.is_final(last))
+
+    @cached_property
+    def _acknowledgements(self) -> _ProgressIndex:
+        return _index_progress((update, update) for update in self._updates)
+
+    def get_progress(self, op: Op, *, only_final: bool = False) -> Progress:
+        """Returns what the operation's node has shown to requests of the same kind."""
+        if op.node is None:
+            return Progress()
+        return (self._final_progress if only_final else self._progress)[op.node, op.f]
 
     def is_final(self, response: Response) -> bool:
         return response.op.invoke_index in self._final_indexes or is_marked_final(response.op)
@@ -64,7 +107,7 @@ class Survey:
 
     def is_silent(self, node: str | None, start: int, end: int) -> bool:
         """Checks that, until `end`, the node neither showed nor acknowledged an update that was sent after `start`."""
-        indexes = (*self.progress.items(), *self._acknowledgements.items())
+        indexes = (*self._progress.items(), *self._acknowledgements.items())
         return not any(progress.has_passed(start, before=end) for (own, _), progress in indexes if own == node)
 
     def has_survivor(self, start: int, end: int, seen_after: int) -> bool:
@@ -100,7 +143,7 @@ def _pair_with_slower(responses: Iterable[Response]) -> Iterator[tuple[Response,
             latest[response.op.node, response.op.f] = response
 
 
-def _index_progress(sightings: Iterable[tuple[Op, Op]]) -> defaultdict[tuple[str | None, str], Progress]:
+def _index_progress(sightings: Iterable[tuple[Op, Op]]) -> _ProgressIndex:
     groups: dict[tuple[str | None, str], list[tuple[Op, Op]]] = {}
     for read, update in sightings:
         if read.node is not None:
