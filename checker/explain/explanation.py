@@ -34,6 +34,7 @@ from ..models.registers import Register
 from ..models.results.model import ResultCheckingModel
 from ..models.revisions.versioned import Versioned
 from ..models.sets import GrowOnlySet
+from ..models.string_key_value import KeyValueStrings
 from ..models.user_model_validation import is_builtin_model
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
@@ -83,7 +84,7 @@ The count includes the writes of the values that those operations read.
 """
 
 _MAX_STEPS_FOR_COLLECTIONS = 10_000
-"""Limits the search for the states that a list or set could have had. They are countless, and no message needs them."""
+"""Limits the search for the states that a list, set or string could have had. They can be countless."""
 
 _CHECK_TIME_FACTOR = 9
 """An explanation may take this many times as long as the check did."""
@@ -294,7 +295,7 @@ def _explain_from_all_operations(
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= 3
-    steps = _MAX_STEPS_FOR_COLLECTIONS if isinstance(model, AppendList | GrowOnlySet) else None
+    steps = _MAX_STEPS_FOR_COLLECTIONS if isinstance(model, AppendList | GrowOnlySet | KeyValueStrings) else None
     possible = find_states_op_could_have_observed(model, failure, meter.make_sub_meter(seconds=seconds, steps=steps))
     diagnosis = _diagnose_without_search(model, failure, all_ops) or Diagnosis(None, [])
     core = (

@@ -20,7 +20,8 @@ import msgspec
 
 from .. import algorithms
 from ..budget import BudgetMeter
-from ..history import FAIL, INFO, Op
+from ..fate.trace import get_end
+from ..history import FAIL, INFO, OK, Op
 from ..models.base import Model
 from ..search.problem import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
@@ -79,6 +80,26 @@ def truncate_history_at(model: Model, operations: Sequence[Op], end_position: in
             if not model.readonly(pending):
                 prefix.append(pending)
     return prefix
+
+
+def list_blind_writes_before_failure(model: Model, failure: FirstFailure) -> list[Op]:
+    """Returns the updates that ignore the old state, and that finished before the impossible operation began."""
+    start = failure.impossible.invoked
+    return [op for op in failure.prefix if op.type == OK and get_end(op) < start and model.blind(op)]
+
+
+def drop_history_before_write(model: Model, operations: Sequence[Op], write: Op) -> list[Op]:
+    """Cuts off the history before a completed blind write, which erases the earlier states.
+
+    If the whole history is linearizable, the rest is too, whatever state it starts from.
+    """
+    rest = []
+    for op in operations:
+        if op is write or op.invoked > get_end(write):
+            rest.append(op)
+        elif get_end(op) >= write.invoked and not model.readonly(op):
+            rest.append(make_op_indeterminate(op))  # It may have taken effect before the write.
+    return rest
 
 
 def make_op_indeterminate(op: Op) -> Op:

@@ -19,10 +19,11 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import OK, Op
 from ..models.base import NOTHING, Effect, Model, State
 from ..models.read_attributes import get_read_attributes
+from ..models.string_key_value import KeyValueStrings
 from ..search import breadth_first_search
 from ..search.problem import Problem
-from ..verdict import GaveUp, Valid
-from .first_nonlinearizable_event import FirstFailure
+from ..verdict import GaveUp, Outcome, Valid
+from .first_nonlinearizable_event import FirstFailure, drop_history_before_write, list_blind_writes_before_failure
 from .register_value_lifetimes import (
     BEFORE_ALL,
     ValueLifetimes,
@@ -35,6 +36,9 @@ MAX_PROBES = 100
 """The maximum number of states that are tested to see whether the operation could have observed them."""
 _MAX_SWEEP_WIDTH = 1 << 10
 """The maximum number of search states in the breadth-first search that collects the values to test."""
+_MAX_OPS_WITHOUT_CUT = 200
+"""In a longer history, the search for the values to test starts at the last blind write."""
+_STRING_OPS_PER_STEP = 4
 _PROBE = "\\0look"
 """The function name (`f`) of a probe, the artificial read that tests one state. No real history uses this name."""
 _UNREACHABLE_STATE = object()
@@ -112,8 +116,11 @@ def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMet
 
     Returns the states, and whether the list is complete.
     """
+    prefix = failure.prefix
+    if len(prefix) > _MAX_OPS_WITHOUT_CUT and (writes := list_blind_writes_before_failure(model, failure)):
+        prefix = drop_history_before_write(model, prefix, writes[-1])
     operations = []
-    for op in failure.prefix:
+    for op in prefix:
         if op is failure.impossible:
             operations.append(_make_state_probe_op(op, _UNREACHABLE_STATE))
         else:
@@ -140,7 +147,6 @@ def _filter_possible_states(
 
     The result is marked as incomplete if some candidate could not be checked.
     """
-    probe_model = _ProbeModel(model)
     others = [op for op in failure.prefix if op is not failure.impossible]
     possible: list[State] = []
     is_complete = True
@@ -148,14 +154,22 @@ def _filter_possible_states(
         if probe_count == MAX_PROBES or meter.is_exhausted():
             is_complete = False
             break
-        outcome = algorithms.check_object_linearizability(
-            probe_model, [*others, _make_state_probe_op(failure.impossible, state)], meter
-        )
+        outcome = _probe_state(model, others, failure.impossible, state, meter)
         if isinstance(outcome, Valid):
             possible.append(state)
         elif isinstance(outcome, GaveUp):
             is_complete = False
     return PossibleStates(sorted(possible, key=_state_sort_key), is_complete)
+
+
+def _probe_state(model: Model, others: list[Op], impossible: Op, state: State, meter: BudgetMeter) -> Outcome:
+    probe = _make_state_probe_op(impossible, state)
+    if isinstance(model, KeyValueStrings):  # With a real read, its fast algorithm applies.
+        probe = msgspec.structs.replace(probe, f="get", value=None, result=state)
+        meter.add_steps(len(others) // _STRING_OPS_PER_STEP)
+    else:
+        model = _ProbeModel(model)
+    return algorithms.check_object_linearizability(model, [*others, probe], meter, witness=False)
 
 
 class _ProbeModel(Model):

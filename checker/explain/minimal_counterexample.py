@@ -31,9 +31,15 @@ from ..models.base import NOTHING, Model, State
 from ..models.lists import AppendList
 from ..models.registers import Register
 from ..models.sets import GrowOnlySet
+from ..models.string_key_value import KeyValueStrings
 from . import append_list_violations
 from .brute_force_search import is_linearizable_by_brute_force
-from .first_nonlinearizable_event import FirstFailure, make_op_indeterminate
+from .first_nonlinearizable_event import (
+    FirstFailure,
+    drop_history_before_write,
+    list_blind_writes_before_failure,
+    make_op_indeterminate,
+)
 from .register_value_lifetimes import collect_value_lifetimes, get_value_written_by_operation
 
 _STEPS_PER_TRIAL = 2_000
@@ -120,7 +126,7 @@ def shrink_to_minimal_counterexample(
     is_invalid = _make_invalidity_check(model, meter, from_any_state=from_any_state)
     if not self_contained or not is_invalid(self_contained + later):
         return None
-    minimal = _shrink_invalid_operations(model, self_contained + later, failure.impossible, is_invalid, meter)
+    minimal = _shrink_invalid_operations(model, self_contained + later, [failure.impossible], is_invalid, meter)
     return _verify_core_by_brute_force(
         model, MinimalCore(sorted(minimal + failed, key=lambda op: op.invoked), from_any_state)
     )
@@ -162,9 +168,12 @@ def search_for_minimal_counterexample(
         # code below checks from the model's initial state, so it needs the history from the beginning.
         return None
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
+    is_long = len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW
+    if is_long and is_read is None and (core := _search_core_after_blind_write(model, failure, is_invalid, meter)):
+        return core
     if not is_invalid(failure.prefix):
         return None
-    minimal = _shrink_invalid_operations(model, failure.prefix, failure.impossible, is_invalid, meter, is_read)
+    minimal = _shrink_invalid_operations(model, failure.prefix, [failure.impossible], is_invalid, meter, is_read)
     return _verify_core_by_brute_force(model, MinimalCore(minimal))
 
 
@@ -195,7 +204,9 @@ def _has_order_within_budget(model: Model, operations: Sequence[Op], init: State
 
 def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: bool) -> _IsInvalid:
     def is_invalid_for(start_model: Model, operations: Sequence[Op]) -> bool:
-        trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
+        trial_meter = BudgetMeter(
+            Budget(steps=_STEPS_PER_TRIAL, seconds=meter.seconds_left(), bytes=meter.budget.bytes)
+        )
         return algorithms.can_quickly_prove_nonlinearizable(start_model, operations, trial_meter)
 
     def is_invalid(operations: Sequence[Op]) -> bool:
@@ -224,9 +235,32 @@ def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter
         window = _drop_unobservable_operations(model, _select_operations_after(model, failure.prefix, returns[-width]))
         if all(model.effect(op) is not None for op in window) and is_invalid(window):
             return MinimalCore(
-                _shrink_invalid_operations(model, window, failure.impossible, is_invalid, meter), from_any_state=True
+                _shrink_invalid_operations(model, window, [failure.impossible], is_invalid, meter), from_any_state=True
             )
         width *= 2
+    return None
+
+
+def _search_core_after_blind_write(
+    model: Model, failure: FirstFailure, is_invalid: _IsInvalid, meter: BudgetMeter
+) -> MinimalCore | None:
+    """Looks for a counterexample that starts with a recent blind write, and so holds whatever the state was before.
+
+    This is for histories that need a search, such as appends of repeated strings. Searching them in full is too slow.
+    """
+    narrowed = model.narrowed(failure.prefix)
+    if all(narrowed.effect(op) is not None for op in failure.prefix):
+        return None
+    writes = list_blind_writes_before_failure(model, failure)
+    count = 1
+    while count <= len(writes) and not meter.is_exhausted():
+        write = writes[-count]
+        window = _drop_unobservable_operations(model, drop_history_before_write(model, failure.prefix, write))
+        if is_invalid(window):
+            minimal = _shrink_invalid_operations(model, window, [write, failure.impossible], is_invalid, meter)
+            core = _verify_core_by_brute_force(model, MinimalCore(minimal))
+            return core and core._replace(from_any_state=True)
+        count *= 2
     return None
 
 
@@ -248,7 +282,7 @@ def _select_operations_after(model: Model, prefix: Sequence[Op], start: int) -> 
 def _shrink_invalid_operations(
     model: Model,
     operations: Sequence[Op],
-    impossible: Op,
+    pinned: Sequence[Op],
     is_invalid: _IsInvalid,
     meter: BudgetMeter,
     is_read: _IsRead | None = None,
@@ -256,7 +290,7 @@ def _shrink_invalid_operations(
     """Shrinks a non-linearizable list of operations by delta debugging.
 
     Each attempt takes one chunk, drops its reads and makes its updates indeterminate. The change is kept if the result
-    is still invalid.
+    is still invalid. The `pinned` operations, such as the one that shows the violation, are never changed.
 
     The chunk size is halved after each pass. Passes over single operations repeat until nothing changes.
     """
@@ -266,10 +300,14 @@ def _shrink_invalid_operations(
         core_before_pass = core
         start = 0
         while start < len(core) and not meter.is_exhausted():
-            candidate = _drop_unobservable_operations(
-                model, _weaken_chunk(is_read or model.readonly, core, start, start + chunk_size, impossible)
-            )
-            if candidate != core and is_invalid(candidate):
+            chunk = core[start : start + chunk_size]
+            weakened = _weaken_operations(is_read or model.readonly, chunk, pinned)
+            candidate = core
+            if weakened != chunk:
+                candidate = _drop_unobservable_operations(
+                    model, [*core[:start], *weakened, *core[start + chunk_size :]]
+                )
+            if candidate is not core and is_invalid(candidate):
                 removed_count = len(core) - len(candidate)
                 start = max(0, start - removed_count + chunk_size)
                 core = candidate
@@ -281,15 +319,12 @@ def _shrink_invalid_operations(
     return core
 
 
-def _weaken_chunk(is_read: _IsRead, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Returns a copy of the history in which `operations[start:stop]` is simplified, to shrink a counterexample.
-
-    In that range, reads are dropped and updates get an unknown outcome. The operation that shows the violation
-    (`impossible`) is never changed.
-    """
+def _weaken_operations(is_read: _IsRead, operations: Sequence[Op], pinned: Sequence[Op]) -> list[Op]:
+    """Drops the reads and gives the updates an unknown outcome, except for those in `pinned`."""
+    pinned_positions = {op.invoked for op in pinned}
     weakened = []
-    for index, op in enumerate(operations):
-        if not start <= index < stop or op.invoked == impossible.invoked:
+    for op in operations:
+        if op.invoked in pinned_positions:
             weakened.append(op)
         elif op.type == FAIL or is_read(op) or is_read(make_op_indeterminate(op)):
             continue
@@ -305,8 +340,11 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
 
     Such an update may simply never have happened, so dropping it does not change the verdict. The proof is in
     `search/info_ops.py` (reduction 5). Nothing is dropped unless `Model.effect` says, for every operation,
-    which value it reads and which it writes.
+    which value it reads and which it writes, or the values are strings that show their updates.
     """
+    if isinstance(model, KeyValueStrings):
+        unobservable = {op.invoked for op in model.list_unobservable_updates(operations)}
+        return [op for op in operations if op.returned is not None or op.invoked not in unobservable]
     lifetimes = collect_value_lifetimes(model, operations)
     if not lifetimes.is_assignment_form:
         return list(operations)

@@ -7,11 +7,15 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any, ClassVar
 
-from ..history import OK, History, Op
-from .base import BuiltInModel, Model, State
+from ..history import FAIL, OK, History, Op
+from .base import NOTHING, BuiltInModel, Effect, Model, State
+from .string_pieces import Piece, Splits, split_strings
 
 _SAMPLE_SIZE = 100
 """How many operations are examined to guess whether the store holds strings."""
+_OBSERVERS = frozenset({"get", "cas"})
+_TWO_PLACES = ("after one piece", "and after another")
+"""The state that an append requires if reads show it in two places. No operation produces it."""
 
 
 class KeyValueStrings(BuiltInModel):
@@ -51,13 +55,30 @@ reads as the empty string.
         return op.f in {"put", "delete"}
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns an equivalent model that treats all strings that can never match a get or a cas as one state.
+        """Returns an equivalent model with fewer states. Without it, k concurrent appends produce k! states."""
+        relevant = [op for op in operations if op.type != FAIL]
+        read = {_get_expected_string(op) for op in relevant if op.type == OK and op.f in _OBSERVERS}
+        unconfirmed = [op for op in relevant if op.f == "cas" and _get_expected_string(op) not in read]
+        suffixes = [op.value for op in relevant if op.f == "append"]
+        if not suffixes:
+            return _StringRegister(self, Splits({}, {}, is_ambiguous=False))
+        if all(suffixes) and len(set(suffixes)) == len(suffixes):
+            splits = self._split(read, relevant)
+            # An indeterminate cas may have found a string that nobody read. That matters only if its own was read.
+            if not splits.is_ambiguous and splits.predecessors.keys().isdisjoint(map(_get_written_piece, unconfirmed)):
+                return _StringRegister(self, splits)
+        return _NarrowedStrings(self, sorted(read.union(map(_get_expected_string, unconfirmed))))
 
-        This speeds up the search. Without it, k concurrent appends produce k! states.
-        """
-        observed = {op.result or "" for op in operations if op.f == "get" and op.type == OK}
-        observed |= {op.value[0] or "" for op in operations if op.f == "cas"}
-        return _NarrowedStrings(self, sorted(observed))
+    def list_unobservable_updates(self, operations: Sequence[Op]) -> list[Op]:
+        """Returns the updates that no get or cas among `operations` can have seen, in any order."""
+        observers = (op for op in operations if op.f == "cas" or (op.f == "get" and op.type == OK))
+        pieces = self._split(set(map(_get_expected_string, observers)), operations).predecessors
+        return [op for op in operations if op.f != "get" and _get_written_piece(op) not in pieces]
+
+    def _split(self, strings: set[str], operations: Sequence[Op]) -> Splits:
+        pieces = [self.init, *(_get_written_piece(op) for op in operations if op.f != "get")]
+        bases = {piece for piece in pieces if isinstance(piece, str)}
+        return split_strings(strings, bases, (piece[0] for piece in pieces if isinstance(piece, tuple)))
 
     def suits(self, history: History) -> bool:
         """Returns whether the values and results are strings, judging by a sample from the start of the history."""
@@ -79,6 +100,56 @@ reads as the empty string.
         if op.f == "get" and not isinstance(op.result, str | None):
             return f"the result of a get must be a string, this is {op.result!r}"
         return ""
+
+
+def _get_expected_string(op: Op) -> str:
+    return (op.value[0] if op.f == "cas" else op.result) or ""
+
+
+def _get_written_piece(op: Op) -> Piece:
+    if op.f == "append":
+        return (op.value or "",)
+    if op.f == "delete":
+        return ""
+    return (op.value[1] if op.f == "cas" else op.value) or ""
+
+
+class _StringRegister(KeyValueStrings):
+    """Treats a string as a register that holds its last piece, so that the algorithms for registers apply.
+
+    This requires that each suffix is appended once, and that no string that was read has several splits. If "ab" was
+    read, the append of "b" must then have found "a": it works like a cas from "a" to "b". An append that no read shows
+    works like a write, because nothing can be read between it and the next put.
+    """
+
+    def __init__(self, model: KeyValueStrings, splits: Splits) -> None:
+        super().__init__(name=model.name)
+        self.init = model.init
+        # A string without a split stands for itself, and no operation writes it.
+        self._states = {string: pieces[0] for string, pieces in splits.last_pieces.items() if pieces}
+        self._required_states = {
+            piece: earlier.pop() if len(earlier) == 1 else _TWO_PLACES
+            for piece, earlier in splits.predecessors.items()
+            if earlier
+        }
+
+    def effect(self, op: Op) -> Effect:
+        if op.f not in _OBSERVERS:
+            piece = _get_written_piece(op)
+            return Effect(self._required_states.get(piece, NOTHING), piece)
+        if op.f == "get" and op.type != OK:
+            return Effect(NOTHING, NOTHING)
+        string = _get_expected_string(op)
+        return Effect(self._states.get(string, string), _get_written_piece(op) if op.f == "cas" else NOTHING)
+
+    def step(self, state: State, op: Op) -> State | None:
+        requires, produces = self.effect(op)
+        if requires is not NOTHING and state != requires:
+            return None
+        return state if produces is NOTHING else produces
+
+    def blind(self, op: Op) -> bool:
+        return op.f not in _OBSERVERS and _get_written_piece(op) not in self._required_states
 
 
 class ObservedPrefixModel(BuiltInModel):
