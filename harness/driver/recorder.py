@@ -10,6 +10,9 @@ import msgspec
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.nodes.output import mask_exit_details
 from splitbrain.harness.run_dir import RunFolder
+from splitbrain.harness.util.long_values import LongValues
+
+_BLOCK_BYTES = 1 << 20
 
 # These kinds of node events are written to the run's timeline, cluster.jsonl.
 # Frequent events, such as appended and vote-granted, are stored only in nodes/<node>/events.jsonl.
@@ -36,7 +39,15 @@ def read_json_lines(path: Path) -> list[dict[str, Any]]:
     """
     if not path.exists():
         return []
-    return decode_json_lines(path.read_bytes())
+    records = []
+    long_values = LongValues()
+    with path.open("rb") as file:
+        while block := file.read(_BLOCK_BYTES) + file.readline():
+            records += (decoded := decode_json_lines(block))
+            for record in decoded:
+                if isinstance(value := record.get("value"), str):
+                    record["value"] = long_values.share(value)
+    return records
 
 
 def decode_json_lines(lines: bytes) -> list[dict[str, Any]]:

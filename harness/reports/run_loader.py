@@ -27,6 +27,7 @@ from splitbrain.harness.reports.records import BrokenInvariantAt, NodeInterval, 
 from splitbrain.harness.reports.stored_run import RUN_FILE_VERSION, StoredRun, read_stored_run
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
+from splitbrain.harness.util.long_values import LongValues
 
 T = TypeVar("T")
 
@@ -296,13 +297,18 @@ def _read_jsonl_with_warnings(path: Path, record_type: type[T], warnings: list[s
         return []
     decoder = msgspec.json.Decoder(record_type)
     records = []
-    for line_number, line in enumerate(path.read_bytes().split(b"\n"), start=1):
-        if not line:
-            continue
-        try:
-            records.append(decoder.decode(line))
-        except JSON_DECODE_ERRORS:
-            warnings.append(f"{path.name}, line {line_number} is incomplete or damaged, and was skipped")
+    long_values = LongValues()
+    with path.open("rb") as file:
+        for line_number, line in enumerate(file, start=1):
+            if line == b"\n":
+                continue
+            try:
+                records.append(record := decoder.decode(line))
+            except JSON_DECODE_ERRORS:
+                warnings.append(f"{path.name}, line {line_number} is incomplete or damaged, and was skipped")
+                continue
+            if isinstance(record, RecordedEvent) and isinstance(record.value, str):
+                record.value = long_values.share(record.value)
     return records
 
 
