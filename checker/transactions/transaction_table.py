@@ -1,6 +1,6 @@
 """Flattens the transactions of a history into numpy columns, in a single pass.
 
-Looping over a million transactions in Python is slow, so it is done only once, here. Dependency inference and cycle
+Handling a million transactions as Python objects is slow, so it is done only here. Dependency inference and cycle
 search then work on the columns. This module validates the input but looks for no anomalies.
 
 The whole package uses two of Elle's abbreviations. A `txn` is a transaction, identified by its index in the history. A
@@ -9,8 +9,9 @@ The whole package uses two of Elle's abbreviations. A `txn` is a transaction, id
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Hashable, Iterable, Sequence
+from itertools import chain, compress
+from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -40,7 +41,8 @@ NIL = -(1 << 63)
 """The integer that represents nil in the table's arrays of values."""
 
 _NO_LENGTH = -1
-_ELEMENTS_PER_CHUNK = 1 << 20
+_TXNS_PER_CHUNK = 512
+"""Transactions are decoded in chunks, so that no long list of Python objects stays in memory."""
 _STATUS_BY_TYPE = {OK: COMMITTED, INFO: INDETERMINATE, FAIL: ABORTED}
 _STATUS_BY_TYPE_CODE = [
     status for _, status in sorted({OK_CODE: COMMITTED, INFO_CODE: INDETERMINATE, FAIL_CODE: ABORTED}.items())
@@ -199,23 +201,6 @@ _ReportedRevision: TypeAlias = tuple[int, Any, Any, int]
 """A micro-operation that came with a revision number, as (txn, key, value, revision)."""
 
 
-class _ColumnBuilder:
-    """Collects values and encodes them in chunks, so that no long list of Python objects stays in memory."""
-
-    def __init__(self, encoder: _Encoder) -> None:
-        self.pending: list[Any] = []
-        self._encoder = encoder
-        self._chunks: list[Ints] = []
-
-    def flush(self) -> None:
-        self._chunks.append(self._encoder.encode(self.pending))
-        self.pending.clear()
-
-    def to_array(self) -> Ints:
-        self.flush()
-        return np.concatenate(self._chunks)
-
-
 def build_transaction_table(history: History, meter: BudgetMeter, *, of_lists: bool) -> TransactionTable:
     """Builds the table of a list-append history if `of_lists` is true, and of an rw-register history otherwise.
 
@@ -230,65 +215,115 @@ def build_transaction_table(history: History, meter: BudgetMeter, *, of_lists: b
 def _flatten_history(history: History, encoder: _Encoder, meter: BudgetMeter, *, of_lists: bool) -> TransactionTable:
     table = TransactionTable(history.operations)
     _fill_transaction_columns(table)
-    write_functions = APPENDS if of_lists else WRITES
-    functions = write_functions | READS
-    values = _ColumnBuilder(encoder)
-    elements = _ColumnBuilder(encoder)
-    kinds = bytearray()
-    mop_counts: list[int] = []
-    lengths: list[int] = []
-    keys: list[int] = []
-    key_codes: dict[Hashable, int] = {}
-    revisions: list[_ReportedRevision] = []
-    append_value = values.pending.append
-    append_key = keys.append
-    has_response = (table.status == COMMITTED).tolist()
-    for txn, (reads_have_results, body) in enumerate(
-        zip(has_response, _iter_micro_operation_lists(table.operations), strict=True)
-    ):
-        first_mop = len(kinds)
-        for function, key, value in _parse_micro_operations(table, txn, body, functions, revisions):
-            if function in write_functions:
-                if value is None and not of_lists:
-                    problem = f"a write of nil to key {short_repr(key)}: it looks like the initial value"
-                    raise _make_history_error(table.operations[txn], problem)
-                kinds.append(WRITE)
-                lengths.append(_NO_LENGTH)
-            elif not reads_have_results:
-                continue
-            else:
-                kinds.append(READ)
-                if of_lists:
-                    if value is None:
-                        value = ()
-                    elif not isinstance(value, list | tuple):
-                        problem = f"a read of a list must give a list, this is {short_repr(value)}"
-                        raise _make_history_error(table.operations[txn], problem)
-                    lengths.append(len(value))
-                    elements.pending.extend(value)
-                    value = None
-            append_value(value)
-            if type(key) is not int:
-                key = freeze(key)
-            append_key(key_codes.setdefault(key, len(key_codes)))
-        mop_counts.append(len(kinds) - first_mop)
-        meter.spend(1 + mop_counts[-1])
-        if len(elements.pending) >= _ELEMENTS_PER_CHUNK:
-            elements.flush()
-    if of_lists:
-        table.length = np.array(lengths, np.int32)
-        table.elements = elements.to_array()
-        sizes = np.maximum(table.length, 0)
-        table.start = np.cumsum(sizes, dtype=np.int64) - sizes
-    table.first_mop = np.concatenate([np.zeros(1, np.int64), np.cumsum(np.array(mop_counts, np.int64))])
-    table.txn = np.repeat(np.arange(len(mop_counts), dtype=np.int32), np.diff(table.first_mop))
-    table.kind = np.frombuffer(kinds, np.int8)
-    table.key = np.array(keys, np.int32)
-    table.value = values.to_array()
-    _store_revisions(table, key_codes, encoder, revisions)
-    table.keys = list(key_codes)
+    flattener = _Flattener(table, encoder, of_lists=of_lists)
+    chunks = []
+    for start in range(0, len(table.operations) or 1, _TXNS_PER_CHUNK):
+        chunks.append(chunk := flattener.flatten(range(start, min(start + _TXNS_PER_CHUNK, len(table.operations)))))
+        meter.spend(min(_TXNS_PER_CHUNK, len(table.operations) - start) + len(chunk.txn))
+    table.txn, table.kind, table.key, table.value, table.length, table.elements = map(
+        np.concatenate, zip(*chunks, strict=True)
+    )
+    sizes = np.maximum(table.length, 0)
+    table.start = np.cumsum(sizes, dtype=np.int64) - sizes
+    table.first_mop = np.searchsorted(table.txn, np.arange(len(table.operations) + 1))
+    _store_revisions(table, flattener.key_codes, encoder, flattener.revisions)
+    table.keys = list(flattener.key_codes)
     table.decoded = encoder.decoded
     return table
+
+
+class _Chunk(NamedTuple):
+    """A part of the columns of `TransactionTable`."""
+
+    txn: Ints
+    kind: Ints
+    key: Ints
+    value: Ints
+    length: Ints
+    elements: Ints
+
+
+class _Flattener:
+    """Handles each column of a chunk as a whole, which is several times as fast as a loop over its transactions."""
+
+    def __init__(self, table: TransactionTable, encoder: _Encoder, *, of_lists: bool) -> None:
+        self._table, self._encoder, self._of_lists = table, encoder, of_lists
+        self._write_functions = APPENDS if of_lists else WRITES
+        self._functions = self._write_functions | READS
+        self.key_codes: dict[Hashable, int] = {}
+        self.revisions: list[_ReportedRevision] = []
+
+    def flatten(self, txns: range) -> _Chunk:
+        requests, bodies = _decode_transactions(self._table, txns)
+        fields = _split_plain_mops(bodies)
+        if fields is None or not self._is_plainly_valid(requests, bodies, fields):
+            bodies = [self._validate(*transaction) for transaction in zip(txns, requests, bodies, strict=True)]
+            fields = _split_fields(list(chain.from_iterable(bodies)))
+        txn = np.repeat(np.arange(txns.start, txns.stop, dtype=np.int32), list(map(len, bodies)))
+        is_write = np.array(list(map(self._write_functions.__contains__, fields.functions)), np.bool_)
+        is_kept = is_write | (self._table.status[txn] == COMMITTED)
+        keys, values = (list(compress(column, is_kept.tolist())) for column in (fields.keys, fields.values))
+        txn, is_write = txn[is_kept], is_write[is_kept]
+        if not set(map(type, keys)) <= {int, str}:
+            keys = list(map(freeze, keys))
+        for key in dict.fromkeys(keys):
+            self.key_codes.setdefault(key, len(self.key_codes))
+        key_column = np.array(list(map(self.key_codes.__getitem__, keys)), np.int32)
+        kind = np.where(is_write, WRITE, READ).astype(np.int8)
+        if self._of_lists:
+            return _Chunk(txn, kind, key_column, *self._encode_lists(txn, is_write, values))
+        value = self._encoder.encode(values)
+        for mop in np.flatnonzero(is_write & (value == NIL)):
+            problem = f"a write of nil to key {short_repr(keys[mop])}: it looks like the initial value"
+            raise _make_history_error(self._table.operations[int(txn[mop])], problem)
+        return _Chunk(txn, kind, key_column, value, np.zeros(0, np.int32), np.zeros(0, np.int64))
+
+    def _is_plainly_valid(self, requests: list[Any], bodies: list[Any], fields: _Fields) -> bool:
+        """Returns True only if `_validate` would return each body as it is."""
+        if set(map(type, fields.functions)) != {str} or not self._functions.issuperset(fields.functions):
+            return False
+        requested = _split_plain_mops(requests)
+        if requested is None or list(map(len, requests)) != list(map(len, bodies)) or requested[:2] != fields[:2]:
+            return False
+        is_write = list(map(self._write_functions.__contains__, fields.functions))
+        return list(compress(requested.values, is_write)) == list(compress(fields.values, is_write))
+
+    def _validate(self, txn: int, request: Any, body: Any) -> Sequence[Any]:
+        if request is not body and (problem := find_request_response_mismatch(request, body)):
+            raise _make_history_error(self._table.operations[txn], problem)
+        return _parse_micro_operations(self._table, txn, body, self._functions, self.revisions)
+
+    def _encode_lists(self, txn: Ints, is_write: npt.NDArray[np.bool_], values: list[Any]) -> tuple[Ints, Ints, Ints]:
+        """Returns the columns `value`, `length` and `elements`."""
+        lists = [() if value is None else value for value in compress(values, (~is_write).tolist())]
+        if not set(map(type, lists)) <= {list, tuple}:
+            for reader, value in zip(txn[~is_write].tolist(), lists, strict=True):
+                if not isinstance(value, list | tuple):
+                    problem = f"a read of a list must give a list, this is {short_repr(value)}"
+                    raise _make_history_error(self._table.operations[reader], problem)
+        appended, lengths = np.full(len(txn), NIL, np.int64), np.full(len(txn), _NO_LENGTH, np.int32)
+        appended[is_write] = self._encoder.encode(list(compress(values, is_write.tolist())))
+        lengths[~is_write] = list(map(len, lists))
+        return appended, lengths, self._encoder.encode(list(chain.from_iterable(lists)))
+
+
+class _Fields(NamedTuple):
+    functions: list[Any]
+    keys: list[Any]
+    values: list[Any]
+
+
+def _split_fields(mops: list[Any]) -> _Fields:
+    items = list(chain.from_iterable(mops))
+    return _Fields(items[::3], items[1::3], items[2::3])
+
+
+def _split_plain_mops(bodies: list[Any]) -> _Fields | None:
+    """Returns None unless each body is a list of triples."""
+    if not set(map(type, bodies)) <= {list, tuple}:
+        return None
+    mops = list(chain.from_iterable(bodies))
+    return _split_fields(mops) if set(map(type, mops)) <= {list, tuple} and set(map(len, mops)) <= {3} else None
 
 
 def _fill_transaction_columns(table: TransactionTable) -> None:
@@ -328,31 +363,21 @@ def _split_into_sessions(process: Ints, status: Ints) -> Ints:
     return sessions
 
 
-def _iter_micro_operation_lists(operations: Sequence[Op]) -> Iterator[Any]:
-    """Yields each transaction's micro-operations: from the response if it committed, and otherwise from the request.
-
-    Raises `HistoryError` if a response does not match its request.
-    """
-    if isinstance(operations, ColumnarOperations):
+def _decode_transactions(table: TransactionTable, txns: range) -> tuple[list[Any], list[Any]]:
+    """Returns each transaction's request and its body, which is the response if it committed, or else the request."""
+    rows = slice(txns.start, txns.stop)
+    if isinstance(table.operations, ColumnarOperations):
         # Reading the columns directly avoids creating an `Op` for each transaction.
-        columns = operations.columns
-        body_codes = np.where(columns.type == OK_CODE, columns.result, columns.value).tolist()
-        for txn, (body_code, request_code) in enumerate(zip(body_codes, columns.value.tolist(), strict=True)):
-            body = columns.values[body_code]
-            if request_code != body_code:
-                problem = find_request_response_mismatch(columns.values[request_code], body)
-                if problem:
-                    raise _make_history_error(operations[txn], problem)
-            yield body
-        return
-    for op in operations:
-        if op.type == OK:
-            problem = find_request_response_mismatch(op.value, op.result)
-            if problem:
-                raise _make_history_error(op, problem)
-            yield op.result
-        else:
-            yield op.value
+        columns = table.operations.columns
+        requests, results = (
+            columns.values.decode_all(codes[rows].tolist()) for codes in (columns.value, columns.result)
+        )
+    else:
+        requests, results = [op.value for op in table.operations[rows]], [op.result for op in table.operations[rows]]
+    has_response = (table.status[rows] == COMMITTED).tolist()
+    return requests, [
+        result if is_ok else request for request, result, is_ok in zip(requests, results, has_response, strict=True)
+    ]
 
 
 def _parse_micro_operations(

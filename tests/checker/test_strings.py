@@ -91,7 +91,7 @@ def test_unique_appends_need_no_search() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "start"), [(name_uniquely, "the initial state"), (lambda number: "abcdefgh"[number % 8], "any state")]
+    "name,start", [(name_uniquely, "the initial state"), (lambda number: "abcdefgh"[number % 8], "any state")]
 )
 def test_stale_read_in_a_long_history_gets_a_short_proof(name: Callable[[int], str], start: str) -> None:
     operations = simulate_store(Random(2), 190, name, deletes=0)

@@ -193,7 +193,7 @@ def _collect_facts(history: History) -> OrderFacts:
 
 
 @pytest.mark.parametrize(
-    ("level", "model", "keys"),
+    "level,model,keys",
     [("strict", "strict-serializable", 8), ("stale", "serializable", 8), ("stale", "serializable", 100)],
 )
 def test_blind_writes_of_many_clients_are_ordered_in_linear_steps(level: str, model: str, keys: int) -> None:
