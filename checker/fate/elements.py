@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import cached_property
+from collections.abc import Mapping, Sequence
+from itertools import repeat
 from typing import Any
 
 from ..history import FAIL, OK, Op, freeze
+from ..models.sets import freeze_elements
 from .trace import Miss, Response, Trace, get_end
 
 _MAX_MISSES_PER_READ = 32
@@ -51,23 +52,16 @@ class ElementTrace(Trace):
         assert miss.update is not None
         return self._numbers[freeze(miss.update.value)]
 
-    @cached_property
-    def _has_plain_elements(self) -> bool:
-        return all(type(op.value) in {int, str} for op in self.updates)
-
     def _number_elements(self, elements: Any) -> list[int]:
         """Returns the number of each element, or -1 for one that no update added."""
-        if not self._has_plain_elements or not set(map(type, elements)) <= {int, str}:
-            elements = map(freeze, elements)
-        numbers = self._numbers
-        return [numbers.get(element, -1) for element in elements]
+        return list(map(self._numbers.get, freeze_elements(elements), repeat(-1)))
 
-    def _find_proofs(self) -> dict[int, Op]:
+    def _find_proofs(self, contents: Mapping[Response, list[int]]) -> dict[int, Op]:
         """Returns the operation by which each element first became known."""
         proofs = {number: op for number, op in enumerate(self.updates) if op.type == OK}
         seen = {-1}
         for response in sorted(self.responses, key=lambda response: get_end(response.op)):
-            numbers = self._number_elements(response.value)
+            numbers = contents[response]
             present = set(numbers)
             if (newest := max(present, default=-1)) >= 0:
                 response.source = self.updates[newest]
@@ -83,22 +77,23 @@ class ElementTrace(Trace):
         return proofs
 
     def _find_misses(self) -> None:
-        proofs = self._find_proofs()
+        contents = {response: self._number_elements(response.value) for response in self.responses}
+        proofs = self._find_proofs(contents)
         upcoming = sorted(proofs, key=lambda number: -get_end(proofs[number]))
         known_by_outcome: dict[str, set[int]] = {}  # apart, so that unacknowledged elements cannot hide a loss
         misses: dict[int, Miss] = {}
-        last_sightings: dict[int, Response] = {}
         for response in self.responses:
             while upcoming and get_end(proofs[upcoming[-1]]) < response.op.invoked:
                 number = upcoming.pop()
                 known_by_outcome.setdefault(self.updates[number].type, set()).add(number)
-            present = dict.fromkeys(self._number_elements(response.value), response)
-            last_sightings.update(present)
             for known in known_by_outcome.values():
-                for number in sorted(known.difference(present))[:_MAX_MISSES_PER_READ]:
+                for number in sorted(known.difference(contents[response]))[:_MAX_MISSES_PER_READ]:
                     if number not in misses:
                         misses[number] = Miss(self.updates[number], get_end(proofs[number]), [proofs[number]])
                     misses[number].wrong.append(response)
-        for number, miss in misses.items():
-            miss.last_sighting = last_sightings.get(number)
+        unsighted = set(misses)
+        for response in reversed(self.responses if misses else ()):
+            for number in unsighted.intersection(contents[response]):
+                misses[number].last_sighting = response
+                unsighted.remove(number)
         self.misses = list(misses.values())

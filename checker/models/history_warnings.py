@@ -85,13 +85,15 @@ def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
             if types <= {int, str, type(None)}:
                 break
             if not types <= {list, tuple}:
-                nested = []
+                nested: list[Iterable[Any]] = []
                 for item in level:
                     item_type = type(item)
                     if item_type is int or item_type is str or item is None:
                         leaves.add(item)
                     elif item_type is list or item_type is tuple:
                         nested.append(item)
+                    elif item_type is dict:
+                        nested.append(item.values())
                     else:
                         leaves.update(iter_nested_scalars(item))
                 level = nested

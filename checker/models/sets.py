@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import Any, ClassVar, NamedTuple
 
 from ..budget import BudgetMeter
 from ..explain import rules, text_formatting
 from ..history import OK, History, Op, freeze
+from ..history_columns import Columns
+from ..value_interning import Flags
 from .base import NOTHING, BuiltInModel, Effect, Model, State, format_frozen_value, is_integer
 from .invariants.base import InvariantModel, KeyAnalysis, KeyAnomaly
 
@@ -171,10 +173,19 @@ class GrowOnlySet(_SetModel):
             return f"a read of a set must return a list or a set, this is {op.result!r}"
         return ""
 
+    def doubtful(self, columns: Columns) -> Flags:
+        is_read: Flags = columns.f == columns.function_code("read")
+        return is_read
+
 
 def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
     """Returns the elements in the result of a read, converted to hashable values."""
-    return tuple(freeze(item) for item in op.result or ())
+    return freeze_elements(op.result or ())
+
+
+def freeze_elements(collection: Iterable[Any]) -> tuple[Hashable, ...]:
+    elements = tuple(collection)
+    return elements if set(map(type, elements)) <= {int, str} else tuple(map(freeze, elements))
 
 
 class _ElementTimeline(NamedTuple):
