@@ -13,6 +13,8 @@ import msgspec
 from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, History, Op, freeze
+from ..history_columns import Columns
+from ..value_interning import NONE_CODE, Flags
 from .base import BuiltInModel, Model, State, format_frozen_value
 from .invariants.base import InvariantModel, KeyAnalysis, KeyAnomaly
 
@@ -124,6 +126,10 @@ class ElementContainer(BuiltInModel):
         if op.f == self.puts and op.value is None:
             return f"{op.f} needs an element"
         return ""
+
+    def doubtful(self, columns: Columns) -> Flags:
+        is_doubtful: Flags = (columns.f == columns.function_code(self.puts)) & (columns.value == NONE_CODE)
+        return is_doubtful
 
 
 class DrainableQueue(ElementContainer):

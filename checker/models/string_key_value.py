@@ -8,8 +8,11 @@ from itertools import islice
 from typing import Any, ClassVar
 
 from ..history import FAIL, OK, History, Op
+from ..history_columns import Columns
+from ..value_interning import Flags
 from .base import NOTHING, BuiltInModel, Effect, Model, State
 from .string_pieces import Piece, Splits, split_strings
+from .value_maps import flag_rejected_values
 
 _SAMPLE_SIZE = 100
 """How many operations are examined to guess whether the store holds strings."""
@@ -84,6 +87,13 @@ reads as the empty string.
         """Returns whether the values and results are strings, judging by a sample from the start of the history."""
         with_values = (op for op in history if op.value is not None or op.result is not None)
         return not any(self.refuses(op) for op in islice(with_values, _SAMPLE_SIZE))
+
+    def doubtful(self, columns: Columns) -> Flags:
+        is_get = columns.f == columns.function_code("get")
+        is_doubtful: Flags = columns.f == columns.function_code("cas")
+        for codes, rows in ((columns.value, ~is_doubtful), (columns.result, is_get)):
+            is_doubtful |= flag_rejected_values(columns, codes, rows, lambda value: value is None or type(value) is str)
+        return is_doubtful
 
     def refuses(self, op: Op) -> str:
         """Returns an error message if a value is neither a string nor nil, and otherwise an empty string.

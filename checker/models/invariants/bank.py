@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from types import NoneType
 from typing import Any
 
 import msgspec
@@ -18,8 +19,11 @@ import msgspec
 from ...budget import BudgetMeter
 from ...explain import text_formatting
 from ...history import FAIL, OK, History, Op
+from ...history_columns import OK_CODE, Columns
+from ...value_interning import Flags
 from ...verdict import INVALID, VALID, Verdict
 from ..base import Model, ModelError, State
+from ..value_maps import flag_rejected_values
 
 
 class _UnknownBalances(msgspec.Struct, frozen=True):
@@ -117,20 +121,17 @@ class Bank(Model):
 
     def _find_balance_error(self, balances: Mapping[Any, Any]) -> str | None:
         """Returns an error message if a read shows a nil balance, an unknown account or a forbidden overdraft."""
-        nil_accounts = [_account_name(account) for account, balance in balances.items() if balance is None]
-        if nil_accounts:
+        if None in balances.values():
+            nil_accounts = [_account_name(account) for account, balance in balances.items() if balance is None]
             return f"names no balance of account {min(nil_accounts)}"
         if self._has_initial_balances:
             unknown_accounts = {_account_name(account) for account in balances} - self._accounts
             if unknown_accounts:
                 return f"names the account {min(unknown_accounts)}, which the bank does not have"
-        if self.negative_balances:
+        if self.negative_balances or min(balances.values(), default=0) >= 0:
             return None
-        overdrawn = [(_account_name(account), balance) for account, balance in balances.items() if balance < 0]
-        if overdrawn:
-            account, balance = min(overdrawn)
-            return f"names {balance:,} on account {account}, below zero"
-        return None
+        account, balance = min((_account_name(name), balance) for name, balance in balances.items() if balance < 0)
+        return f"names {balance:,} on account {account}, below zero"
 
     def prepared(self, history: History) -> Model:
         """Takes the initial balances from a read that completed before any transfer was invoked, if there is one."""
@@ -221,20 +222,30 @@ class Bank(Model):
 
     def refuses(self, op: Op) -> str:
         if op.f == "transfer":
-            source, target, amount = _parse_transfer(op.value)
-            if source is None or target is None or type(amount) is not int:
+            if not _is_transfer(op.value):
                 return f"the value of a transfer must be a map of from, to and an integer amount, this is {op.value!r}"
         elif op.type == OK and not _is_balance_map(op.result):
             return f"a read of a bank must return a map of integer balances, this is {op.result!r}"
         return ""
 
+    def doubtful(self, columns: Columns) -> Flags:
+        is_transfer = columns.f == columns.function_code("transfer")
+        is_doubtful = flag_rejected_values(columns, columns.value, is_transfer, _is_transfer)
+        is_read = ~is_transfer & (columns.type == OK_CODE)
+        return is_doubtful | flag_rejected_values(columns, columns.result, is_read, _is_balance_map)
+
+
+def _is_transfer(value: Any) -> bool:
+    source, target, amount = _parse_transfer(value)
+    return source is not None and target is not None and type(amount) is int
+
 
 def _is_balance_map(result: Any) -> bool:
-    return isinstance(result, Mapping) and all(balance is None or type(balance) is int for balance in result.values())
+    return isinstance(result, (dict, Mapping)) and set(map(type, result.values())) <= {int, NoneType}
 
 
 def _sum_read_balances(read: Op) -> int:
-    return sum(balance or 0 for balance in read.result.values())
+    return sum(filter(None, read.result.values()))
 
 
 def _mark_invalid(verdict: Verdict, read: Op, error: str) -> Verdict:

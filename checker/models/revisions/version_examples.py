@@ -6,14 +6,13 @@ return {"value": "a", "version": 3} and {"value": "b", "version": 4} have the sa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
-from typing import Any
+from collections.abc import Hashable, Sequence
 
 import numpy as np
 
 from ...history import ColumnarOperations, History, Op
 from ...history_columns import OK_CODE
-from ...value_interning import Integers, ValueTable
+from ..value_maps import map_distinct_values
 from .version_fields import WRITES, describe_shape, extract_protocol_fields
 
 
@@ -31,7 +30,7 @@ def _find_first_rows_of_shapes(history: History) -> list[int]:
     results = columns.result.copy()
     if columns.result_fields is not None:
         is_not_ok = columns.type != OK_CODE
-        results[is_not_ok] = _map_distinct_values(
+        results[is_not_ok] = map_distinct_values(
             lambda fields: values.find_code(extract_protocol_fields(fields).get("value")) or 0,
             columns.result_fields[is_not_ok],
             values,
@@ -40,14 +39,8 @@ def _find_first_rows_of_shapes(history: History) -> list[int]:
     numbers: dict[Hashable, int] = {}
     for codes in (columns.value, columns.result, columns.fields, columns.result_fields):
         if codes is not None:
-            shapes = _map_distinct_values(
+            shapes = map_distinct_values(
                 lambda value: numbers.setdefault(describe_shape(value), len(numbers)), codes, values
             )
             groups = np.unique(groups * len(numbers) + shapes, return_inverse=True)[1]
     return sorted(np.unique(groups, return_index=True)[1].tolist())
-
-
-def _map_distinct_values(function: Callable[[Any], int], codes: Integers, values: ValueTable) -> Integers:
-    distinct, inverse = np.unique(codes, return_inverse=True)
-    results: Integers = np.array([function(values[code]) for code in distinct.tolist()], np.int64)[inverse]
-    return results
