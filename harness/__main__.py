@@ -6,7 +6,6 @@ and 4 for an infrastructure error. A bug in Splitbrain exits with 4 and never wi
 
 from __future__ import annotations
 
-import functools
 import gc
 import importlib
 import logging
@@ -85,6 +84,8 @@ COMMANDS = {
     ),
     "selftest": CommandEntry("selftest", "run_project_tests", "Run the tests of Splitbrain itself; needs a clone."),
 }
+# These have no module in `commands/declarations/`: typer derives their options from the parameters of their function.
+SELF_DECLARED = {"check", "convert", "selftest"}
 # `--help` lists the commands in groups. Each key here is the first command of a group, and its value is the group's
 # heading.
 HELP_PANELS = {
@@ -156,7 +157,7 @@ def run_command_line(arguments: list[str]) -> int:
         return EXIT_INTERRUPTED
     except (BrokenPipeError, SystemExit):
         # A reader such as `head` has closed the output pipe, which is not a failure of the command.
-        # The library rich, which prints --help, reports a closed pipe as SystemExit(1) instead of BrokenPipeError.
+        # The library rich reports a closed pipe as SystemExit(1) instead of BrokenPipeError.
         signals.redirect_to_devnull(1)
         return 0
     except Exception as error:  # noqa: BLE001 - an uncaught exception would exit with 1, which means a violation
@@ -196,7 +197,7 @@ def _report_internal_error(error: Exception) -> int:
 
 
 class TidyHelpCommand(TyperCommand):
-    """A typer command whose help page is adjusted by `_adjust_options_for_help`."""
+    """A typer command with a help page of our own. It imports its implementation once its options are parsed."""
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_options_for_help(install_plain_conversion(super().get_params(ctx)))
@@ -204,6 +205,17 @@ class TidyHelpCommand(TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         options = [param for param in self.params if isinstance(param, TyperOption)]
         return super().parse_args(ctx, merge_list_options(args, options))
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        from splitbrain.harness.commands.help_page import print_command_help
+
+        print_command_help(self, ctx)
+
+    def invoke(self, ctx: Any) -> Any:
+        if self.name in SELF_DECLARED:
+            return super().invoke(ctx)
+        command = COMMANDS[ctx.info_name]
+        return getattr(_import_command(command.module_name), command.function_name)(super().invoke(ctx))
 
 
 class TidyHelpGroup(TyperGroup):
@@ -235,7 +247,7 @@ def _adjust_options_for_help(params: list[Any]) -> list[Any]:
 
 
 def build_app(arguments: list[str]) -> typer.Typer:
-    """Builds the typer app. It imports only the requested command, so that `kv get` does not wait for pandas."""
+    """Builds the typer app. It imports only the declaration of the requested command."""
     requested = next((argument for argument in arguments if not argument.startswith("-")), None)
     if requested:
         require_known_name("command", requested, COMMANDS)
@@ -246,7 +258,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
         epilog=f"Help for one command, with examples: {PROGRAM} run --help",
         no_args_is_help=True,
         add_completion=False,
-        rich_markup_mode="rich",
+        rich_markup_mode=None,
         pretty_exceptions_enable=False,
     )
     app.callback(invoke_without_command=True)(_handle_global_options)
@@ -257,8 +269,9 @@ def build_app(arguments: list[str]) -> typer.Typer:
             continue  # Only `splitbrain --help` lists the other commands.
         help_text, function, settings = command.summary, _placeholder_for_unloaded_command, None
         if name == requested:
-            module = _import_command(command.module_name)
-            help_text, function = _reflow_help_text(module.HELP), getattr(module, command.function_name)
+            module = import_declaration(name)
+            help_text = _reflow_help_text(module.HELP)
+            function = getattr(module, command.function_name if name in SELF_DECLARED else f"{name.title()}Args")
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(
             name, cls=TidyHelpCommand, help=help_text, rich_help_panel=panel, context_settings=settings
@@ -267,21 +280,24 @@ def build_app(arguments: list[str]) -> typer.Typer:
     return app
 
 
+def import_declaration(name: str) -> ModuleType:
+    """Returns the module with a command's help text and options."""
+    module_name = COMMANDS[name].module_name
+    return _import_command(module_name if name in SELF_DECLARED else f"declarations.{module_name}")
+
+
 def _import_command(module_name: str) -> ModuleType:
+    full_name = f"splitbrain.harness.commands.{module_name}"
+    is_first_import = full_name not in sys.modules
     with pause_cycle_collector(), ExitStack() as cleanup:
         if BLAS_THREADS_VARIABLE not in os.environ:
             # Otherwise NumPy starts an idle thread for each core, which spins. Nodes must not inherit the variable.
             os.environ[BLAS_THREADS_VARIABLE] = "1"
             cleanup.callback(os.environ.pop, BLAS_THREADS_VARIABLE)
-        module = importlib.import_module(f"splitbrain.harness.commands.{module_name}")
-        _freeze_heap_once()
+        module = importlib.import_module(full_name)
+        if is_first_import:
+            gc.freeze()  # Otherwise each full collection searches all modules, and stalls a run's clients.
     return module
-
-
-@functools.cache
-def _freeze_heap_once() -> None:
-    """Otherwise each full collection searches all modules, and stalls a run's clients."""
-    gc.freeze()
 
 
 def _placeholder_for_unloaded_command() -> None:
@@ -295,15 +311,7 @@ def _reflow_help_text(text: str) -> str:
     with what the user must type in the current directory, such as `./splitbrain`.
     """
     text = re.sub(r"(?<=\S)\n(?=\S)", " ", text)
-    return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {_escape_markup(PROGRAM)} ", text)
-
-
-def _escape_markup(text: str) -> str:
-    if "[" not in text:
-        return text
-    from rich.markup import escape  # Short commands do not need rich.
-
-    return escape(text)
+    return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {PROGRAM} ", text)
 
 
 def _handle_global_options(

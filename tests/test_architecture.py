@@ -156,6 +156,7 @@ BUILTIN_STORE_USERS = (
     "harness.demos.",
     "harness.commands.node",
     "harness.commands.kv",
+    "harness.commands.declarations.kv",
     "harness.analysis.raft.disk_comparison",
 )
 # These imports are inside functions, and may form a cycle.

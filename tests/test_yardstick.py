@@ -14,6 +14,7 @@ from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_grou
 from splitbrain.harness.campaigns.compare.paired_runs import ComparisonSpec
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.commands import repeat
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.run_output import exit_status_for_runs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
@@ -160,7 +161,7 @@ def run_night(folder, results):
 def mark(folder, groups):
     if groups:
         ids = ",".join(group.id for group in groups)
-        list_or_mark_campaign_failures("nightly", known_=ids, results=str(folder / "results"))
+        list_or_mark_campaign_failures(TriageArgs("nightly", known_=ids, results=str(folder / "results")))
 
 
 def compare(results_a, results_b, known):

@@ -1,6 +1,5 @@
 """Generates the reference of the commands from the definitions that `--help` prints."""
 
-import importlib
 import itertools
 import re
 import textwrap
@@ -10,7 +9,7 @@ from typing import Any
 from typer.main import get_command
 
 from docs.site.pages import link_page_names
-from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app
+from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app, import_declaration
 
 COMMANDS_PAGE = "docs/reference/commands.md"
 
@@ -29,15 +28,15 @@ def _format_command(name: str) -> Iterator[str]:
     command = group.commands[name]
     context = command.context_class(command, info_name=name)
     yield f"\n## {name}\n\n```text\nsplitbrain {name} {' '.join(command.collect_usage_pieces(context))}\n```\n"
-    help_text = importlib.import_module(f"splitbrain.harness.commands.{COMMANDS[name].module_name}").HELP
+    help_text = import_declaration(name).HELP
     for is_indented, lines in itertools.groupby(help_text.splitlines(), lambda line: line.startswith(" ")):
-        text = "\n".join(lines).replace("\\[", "[")  # Help texts escape brackets for rich.
+        text = "\n".join(lines)
         yield f"\n```text\n{textwrap.dedent(text)}\n```\n" if is_indented else _format_prose(text)
     panels: dict[str, list[str]] = {}
     for parameter in command.get_params(context):
         if parameter.name != "help" and (record := parameter.get_help_record(context)):
             usage, meaning = record
-            meaning = _format_prose(" ".join(meaning.replace("\\[", "[").split()))
+            meaning = _format_prose(" ".join(meaning.split()))
             panel = parameter.rich_help_panel or f"{parameter.param_type_name.title()}s"
             panels.setdefault(panel, []).append(f"| `{usage.strip()}` | {meaning} |")
     for panel, rows in panels.items():

@@ -14,11 +14,11 @@ import msgspec
 
 from splitbrain.harness.adapters.api import LINEARIZABLE
 from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.declarations.consistency_levels import list_unpromised_requests
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.net.network_fault_interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.output import summarize_node_output

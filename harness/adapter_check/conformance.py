@@ -36,14 +36,12 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.clusters.node_startup import NodeNotLaunchedError, NodeNotServingError
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.defaults import DEFAULT_ADAPTER_CHECK_NODES
 from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
-# The default number of nodes for `splitbrain try`, the command that checks an adapter. The automatic check before a
-# test run uses that run's number of nodes instead.
-DEFAULT_NODE_COUNT = 3
 MAX_SAVED_FILE_BYTES = 1 << 20
 INCOMPLETE_CHECK_WARNING = "the adapter check could not finish, so it may have missed a mistake"
 
@@ -79,7 +77,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
     """The folder with the logs of nodes and clients, or "" if the adapter has passed."""
     failover_seconds: float = msgspec.field(default=0.0, name="failover")
     """The time that the store took to replace a killed leader, or 0 if that was not measured."""
-    nodes: int = DEFAULT_NODE_COUNT
+    nodes: int = DEFAULT_ADAPTER_CHECK_NODES
     settings: tuple[str, ...] = ()
     """The user's `--set` options for this check, each as "NAME=VALUE"."""
     is_complete: bool = True
@@ -117,7 +115,7 @@ def run_adapter_check(
     open_cluster: ClusterOpener,
     print_message: Callable[[str], None],
     steps: Sequence[CheckStep] | None = None,
-    node_count: int = DEFAULT_NODE_COUNT,
+    node_count: int = DEFAULT_ADAPTER_CHECK_NODES,
 ) -> AdapterCheckResult:
     """Tests an adapter on real nodes, and returns the problems found. Raises `ClusterError` if the nodes do not start.
 

@@ -49,6 +49,7 @@ from splitbrain.harness.adapters.store_specific_checks import StoreSpecificCheck
 from splitbrain.harness.cluster import ClusterError, StartupError
 from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.containers.images import Image
+from splitbrain.harness.defaults import BUILTIN, DEFAULT_BUILD
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.build_blame import BuildStage, blame_build
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -57,8 +58,6 @@ from splitbrain.harness.util.secrets.masking import mask_secrets, mask_secrets_i
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options, list_known_secrets
 
 ADAPTERS_FOLDER = Path(__file__).resolve().parent
-BUILTIN = "splitbrain"
-DEFAULT_BUILD = "current"
 VERSION_TIMEOUT_SECONDS = 10.0
 STORE_HOOKS = {BUILTIN: BUILTIN_HOOKS, "maelstrom": StoreSpecificChecks(has_uncut_services=True)}
 

@@ -6,13 +6,13 @@ import contextlib
 from collections.abc import Iterable, Sequence
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.history.records import CombinationRuns, name_combinations
 from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.defaults import DEFAULT_BUILD
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 

@@ -17,7 +17,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration_seconds, read_campaign
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import Plan
@@ -31,11 +30,11 @@ from splitbrain.harness.config.spec import (
     parse_seed_range,
     record_settings_given_by_user,
 )
+from splitbrain.harness.defaults import BUILTIN, SCHEDULE_VERSION
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import rebase_file_paths
 from splitbrain.harness.faults.admin.version import UPGRADE_KIND, VERSION
 from splitbrain.harness.faults.catalog import expand_short_fault_name, parse_fault_type_from_name
-from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
 from splitbrain.harness.migrations.plans import find_moved_adapter
 from splitbrain.harness.migrations.regressions import was_added_by_keep
 from splitbrain.harness.run_dir import relative_to_cwd

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.failure_groups import JOURNAL_FILE, METADATA_FILE
 from splitbrain.harness.campaigns.jobs import JobResult, format_failures
 from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.migrations.decoding import decode_upgraded, decode_versioned, read_version
 from splitbrain.harness.migrations.nights import upgrade_campaign_metadata, upgrade_job_result
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, JSON_READ_ERRORS, write_atomically

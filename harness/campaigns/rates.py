@@ -37,8 +37,8 @@ import msgspec
 from msgspec.structs import replace
 from scipy.special import betaincinv
 
-from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
+from splitbrain.harness.defaults import DEFAULT_BUILD
 from splitbrain.harness.diagnosis.conditions import Condition, ConditionKind, ConditionSet, find_typical_conditions
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus, UsualRate
 from splitbrain.harness.diagnosis.signatures import parse_signature

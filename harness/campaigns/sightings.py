@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.diagnosis.conditions import ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match
 from splitbrain.harness.diagnosis.findings import Finding

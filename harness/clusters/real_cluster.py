@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
-from splitbrain.harness.adapters.catalog import BUILTIN, PreparedAdapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.clients.process import parse_node_address_into_location
 from splitbrain.harness.adapters.clients.process_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
@@ -57,6 +57,7 @@ from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, Resour
 from splitbrain.harness.clusters.watchdog import Watchdog
 from splitbrain.harness.clusters.worker_crashes import WorkerCrashMonitor
 from splitbrain.harness.containers.docker_engine import format_engine_error
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.context import FaultContext

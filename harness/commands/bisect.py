@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
-from typing import Annotated
 
 import typer
 from msgspec.structs import replace
@@ -20,29 +19,15 @@ from splitbrain.harness.campaigns.bisection.failure_search import FailureSearch,
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.reproducers import REPLAY, FreshSeeds, make_replays
 from splitbrain.harness.campaigns.bisection.result import BisectResult, summarize_search
-from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search
+from splitbrain.harness.campaigns.bisection.search import Search
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory, open_store_history
 from splitbrain.harness.campaigns.bisection.stored_search import find_stored_search
-from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
-from splitbrain.harness.commands.run_options import (
-    DEFAULT_FAULTS,
-    DEFAULT_PLAN,
-    DEFAULT_WORKLOADS,
-    ConcurrencyOption,
-    FaultsOption,
-    NodesOption,
-    SetOption,
-    SkipAdapterCheckOption,
-    WorkloadOption,
-    find_settings_given_by_user,
-    list_options_given_on_command_line,
-)
+from splitbrain.harness.commands.declarations.bisect import BisectArgs
+from splitbrain.harness.commands.given_options import find_settings_given_by_user, list_options_given_on_command_line
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
     print_json,
     print_plain,
     split_comma_option,
@@ -50,6 +35,7 @@ from splitbrain.harness.commands.terminal_output import (
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import copy_spec_with_workloads, parse_cluster_type, record_settings_given_by_user
+from splitbrain.harness.defaults import DEFAULT_CLUSTER, DEFAULT_NODES
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_validation import require_builtin_store
@@ -60,25 +46,6 @@ from splitbrain.harness.util.progress import ProgressReporter, make_progress_rep
 from splitbrain.harness.util.secrets.references import require_secrets
 from splitbrain.harness.util.text import format_count, join_with_and
 
-HELP = """Find the commit that introduced a failure, even an intermittent one, or a slowdown.
-
-With --run, the failing run is repeated on revisions between a good and a bad one. If that seldom fails, or does not fit
-a revision, fresh seeds take over. A commit is named only once new runs of it and of its parent have confirmed it. With
---limit, each revision runs side by side with the good one, as in `compare`.
-
-If the run is one of a campaign whose bisection of it is unfinished, the runs of that bisection count too.
-
-Revisions that do not build or start are skipped. To bisect your own store, give its adapter a `repository`: see
-docs/bisect.md.
-
-Exit status: 0 the commit is found, 2 usage error or the ends are not good and bad, 3 interrupted, or several commits
-are left, or the suspect may be innocent.
-
-Examples:
-  splitbrain bisect --good HEAD~20 --bad HEAD --run latest-violation
-  splitbrain bisect --good v1.2 --bad main --run my_store-stale-read/scenario.json
-  splitbrain bisect --good v1.2 --bad main --limit p50=10% --system my_store.py
-"""
 # By the names of their parameters. A failed run brings its own settings.
 OPTIONS_OF_SLOWDOWNS = {
     "system": "--system",
@@ -91,90 +58,41 @@ OPTIONS_OF_SLOWDOWNS = {
     "skip_adapter_check": "--skip-adapter-check",
 }
 
-RunOption = Annotated[
-    str,
-    typer.Option(
-        help="The run that failed: its folder or name, `latest-violation`, or a scenario file.", show_default=False
-    ),
-]
-LimitOption = Annotated[
-    str,
-    typer.Option(
-        metavar="FIGURE=P%,...",
-        help="Instead of --run: find the first commit that is worse than the good one by more than this."
-        f" The figures are {', '.join(METRIC_KEYS)}.",
-        show_default=False,
-    ),
-]
-BisectClusterOption = Annotated[
-    str,
-    typer.Option(
-        help="Where the nodes run: sim, local or docker. Default: the run's own cluster, or else local.",
-        show_default=False,
-    ),
-]
-JobsOption = Annotated[
-    int | None,
-    typer.Option(min=1, help="How many replays to make at the same time. By default, the first one's CPU use decides."),
-]
-BisectSystemOption = Annotated[
-    str,
-    typer.Option(rich_help_panel="With --limit", help="Your adapter's file. splitbrain is the built-in Raft store."),
-]
-BisectTimeOption = Annotated[
-    float, typer.Option("--time", help="Length of each run in seconds.", show_default="10, or 15 with faults")
-]
 
-
-def find_first_bad_commit(
-    context: typer.Context,
-    good: Annotated[str, typer.Option(help="A revision without the failure or the slowdown, such as HEAD~20.")],
-    bad: Annotated[str, typer.Option(help="A later revision with it, such as HEAD.")],
-    run: RunOption = "",
-    limit: LimitOption = "",
-    cluster: BisectClusterOption = "",
-    error: Annotated[float, typer.Option(help="The accepted probability of naming the wrong commit.")] = DEFAULT_ERROR,
-    jobs: JobsOption = None,
-    out: ResultsOption = "results",
-    json: JsonOption = False,
-    system: BisectSystemOption = DEFAULT_PLAN.system,
-    options: SetOption = [],  # noqa: B006
-    nodes: NodesOption = str(DEFAULT_PLAN.nodes),
-    workload: WorkloadOption = DEFAULT_WORKLOADS,
-    concurrency: ConcurrencyOption = DEFAULT_PLAN.concurrency,
-    faults: FaultsOption = DEFAULT_FAULTS,
-    seconds: BisectTimeOption = 0.0,
-    skip_adapter_check: SkipAdapterCheckOption = False,
-) -> None:
-    if not 0 < error < 0.5:
-        raise UsageError(f"--error must be between 0 and 0.5, not {error:g}")
-    limits = parse_performance_limits(limit)
-    if bool(run) == bool(limits):
+def find_first_bad_commit(args: BisectArgs) -> None:
+    if not 0 < args.error < 0.5:
+        raise UsageError(f"--error must be between 0 and 0.5, not {args.error:g}")
+    limits = parse_performance_limits(args.limit)
+    if bool(args.run) == bool(limits):
         raise UsageError("give either --run to follow a failure, or --limit such as p50=10% to follow a slowdown")
-    if run:
-        given = list_options_given_on_command_line(context)
+    if args.run:
+        given = list_options_given_on_command_line(args.context)
         if unused := [option for name, option in OPTIONS_OF_SLOWDOWNS.items() if name in given]:
             raise UsageError(f"--run repeats a run with its own settings, so it cannot take {join_with_and(unused)}")
-        result = _bisect_failure(good, bad, run, cluster, error, jobs or 0, Path(out))
-    else:
-        if jobs:
-            raise UsageError("--limit makes one pair of runs at a time, so it cannot take --jobs")
-        node_counts = parse_node_counts(nodes)
-        plan = Plan(
-            system=system,
-            options=tuple(options),
-            cluster=parse_cluster_type(cluster or DEFAULT_PLAN.cluster),
-            nodes=node_counts.total_or(DEFAULT_PLAN.nodes),
-            role_counts=node_counts.by_role,
-            faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
-            concurrency=concurrency,
-            out=str(Path(out).absolute()),
-            skip_adapter_check=skip_adapter_check,
+        result = _bisect_failure(
+            args.good, args.bad, args.run, args.cluster, args.error, args.jobs or 0, Path(args.out)
         )
-        plan = copy_spec_with_workloads(plan, split_comma_option(workload))
-        plan = record_settings_given_by_user(plan, find_settings_given_by_user(context))
-        result = _bisect_slowdown(good, bad, replace(make_comparison_plan(plan), seconds=seconds), limits, error)
-    if json:
+    else:
+        if args.jobs:
+            raise UsageError("--limit makes one pair of runs at a time, so it cannot take --jobs")
+        node_counts = parse_node_counts(args.nodes)
+        plan = Plan(
+            system=args.system,
+            options=tuple(args.options),
+            cluster=parse_cluster_type(args.cluster or DEFAULT_CLUSTER),
+            nodes=node_counts.total_or(DEFAULT_NODES),
+            role_counts=node_counts.by_role,
+            faults=tuple(map(expand_short_fault_name, split_comma_option(args.faults))),
+            concurrency=args.concurrency,
+            out=str(Path(args.out).absolute()),
+            skip_adapter_check=args.skip_adapter_check,
+        )
+        plan = copy_spec_with_workloads(plan, split_comma_option(args.workload))
+        plan = record_settings_given_by_user(plan, find_settings_given_by_user(args.context))
+        result = _bisect_slowdown(
+            args.good, args.bad, replace(make_comparison_plan(plan), seconds=args.seconds), limits, args.error
+        )
+    if args.json:
         print_json(result)
     else:
         _print_bisect_result(result)

@@ -7,7 +7,6 @@ import sys
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Annotated
 
 import typer
 
@@ -40,11 +39,9 @@ from splitbrain.harness.campaigns.output.overview import list_side_findings
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.campaigns.store_filter import restrict_campaign_to_systems
 from splitbrain.harness.campaigns.uploads import check_destination_writable, upload_campaign
+from splitbrain.harness.commands.declarations.campaign import CampaignArgs
 from splitbrain.harness.commands.night_output import print_absent_failures, print_broken_builds
-from splitbrain.harness.commands.run_options import SkipExperimentsOption
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
     print_json,
     print_lines_with_label,
     print_verdict,
@@ -61,95 +58,36 @@ from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
 MAX_REASONS = 5
-HELP = """Run many combinations of builds, clusters, workloads, faults and seeds, as listed in a TOML file.
-
-Each failure is listed once, with its best example. Mark failures as known with `splitbrain triage`, so that only new
-ones make the campaign fail. If the store has a repository, the campaign bisects them. After Ctrl-C or a crash, the same
-command resumes the campaign.
-
-The campaign's folder gets index.html, summary.md, junit.xml and runs.parquet. The index.html in its parent folder lists
-all runs.
-
-Exit status: as for `run`, by the worst outcome: violation, then infrastructure, inconclusive, pass. Known failures do
-not count unless they have become much more frequent, and neither do a few fresh seeds that were not tested enough.
-A new failure that is unexplained, such as a hung restart, is inconclusive.
-
-Examples:
-  splitbrain campaign nightly.toml
-  splitbrain campaign nightly.toml --out my-results
-  splitbrain campaign nightly.toml --system etcd,zookeeper --jobs 2
-  splitbrain campaign nightly.toml --workers tcp://10.0.0.5:8786
-"""
-
-SystemsOption = Annotated[
-    str | None,
-    typer.Option(
-        metavar="NAME,...",
-        help="Run only these systems of the file, as a campaign with a folder of its own."
-        " An adapter's file is named without its folder and .py.",
-    ),
-]
-JobsOption = Annotated[
-    int | None,
-    typer.Option(min=1, help="How many runs to make at the same time. By default, the first run's CPU use decides."),
-]
-WorkersOption = Annotated[
-    str,
-    typer.Option(metavar="tcp://HOST:PORT", help="Run on other machines, through this scheduler. See `worker --help`."),
-]
-StoreOption = Annotated[
-    str,
-    typer.Option(
-        metavar="URL",
-        help="Also copy the results to a folder, or to an s3://, gs://, az:// or sftp:// address."
-        " A bucket must already exist.",
-    ),
-]
 
 
-def run_test_campaign(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The campaign's file; see docs/campaigns.md.")],
-    out: ResultsOption = "results",
-    fresh: Annotated[
-        bool, typer.Option("--fresh", help="Start from the beginning instead of resuming an interrupted campaign.")
-    ] = False,
-    system: SystemsOption = None,
-    jobs: JobsOption = None,
-    workers: WorkersOption = "",
-    store: StoreOption = "",
-    github: Annotated[
-        bool, typer.Option("--github", help="For GitHub Actions: also print annotations, and write the job summary.")
-    ] = False,
-    skip_experiments: SkipExperimentsOption = False,
-    json: JsonOption = False,
-) -> None:
-    if jobs and workers:
+def run_test_campaign(args: CampaignArgs) -> None:
+    if args.jobs and args.workers:
         raise UsageError("--jobs is for runs on this machine, so it cannot be combined with --workers")
-    campaign = read_campaign(file)
-    if system is not None:
-        campaign = restrict_campaign_to_systems(campaign, [name.strip() for name in system.split(",")])
+    campaign = read_campaign(args.file)
+    if args.system is not None:
+        campaign = restrict_campaign_to_systems(campaign, [name.strip() for name in args.system.split(",")])
     timeout_seconds = parse_duration_seconds(campaign.timeout, "timeout")
     progress = make_progress_reporter()
-    results_folder = Path(out).absolute()
-    if store:
-        check_destination_writable(store, progress.print_message)
+    results_folder = Path(args.out).absolute()
+    if args.store:
+        check_destination_writable(args.store, progress.print_message)
     with ExitStack() as cleanup:
         pool: WorkerPool | None = None
-        if workers:
-            pool = DaskPool(workers, results_folder, progress.print_message, timeout_seconds)
+        if args.workers:
+            pool = DaskPool(args.workers, results_folder, progress.print_message, timeout_seconds)
             cleanup.callback(pool.close)
         # Experiments run on this machine, which is not meant to run the stores if there are workers.
-        with_experiments = not (skip_experiments or workers)
+        with_experiments = not (args.skip_experiments or args.workers)
         report = run_campaign(
             campaign,
-            file,
+            args.file,
             results_folder,
             progress,
-            fresh=fresh,
+            fresh=args.fresh,
             pool=pool,
             with_experiments=with_experiments,
-            max_jobs=jobs or 0,
-            has_workers=bool(workers),
+            max_jobs=args.jobs or 0,
+            has_workers=bool(args.workers),
         )
     groups = summarize_failure_groups(report)
     failures = [each for each in list_failures(derive_night_lives(report, groups).values()) if each.is_news]
@@ -158,17 +96,17 @@ def run_test_campaign(
     if not report.ended and outcome != Outcome.VIOLATION:
         outcome = Outcome.INCONCLUSIVE
     uploaded_to = ""
-    if store:
+    if args.store:
         try:
             pages = [results_folder / name_failure_page(campaign.name, each.life.id) for each in failures]
-            uploaded_to = upload_campaign(report.folder, store, progress.print_message, pages)
+            uploaded_to = upload_campaign(report.folder, args.store, progress.print_message, pages)
         except ResultsWriteError as error:
             # The error is not raised, because a failed upload must not hide the campaign's findings.
             progress.print_message(str(error))
             outcome = worst_outcome([outcome, Outcome.INFRASTRUCTURE])
-    if github:
+    if args.github:
         _write_github_output(report, failures)
-    if json:
+    if args.json:
         _print_campaign_json(report, groups, failures, outcome, uploaded_to)
     else:
         _print_campaign_summary(report, groups, failures, outcome)

@@ -16,17 +16,14 @@ from rich.markup import escape
 from rich.table import Table
 
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
-from splitbrain.harness.adapters.catalog import (
-    BUILTIN,
-    SHIPPED_ADAPTERS,
-    find_and_set_up_adapter,
-    find_missing_programs,
-)
+from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_and_set_up_adapter, find_missing_programs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.crash_stacks import TURNED_OFF, CrashStacks
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
+from splitbrain.harness.commands.declarations.doctor import DoctorArgs
+from splitbrain.harness.commands.terminal_output import make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, POWER_CUTTING_TYPES, SCHEDULABLE_TYPES
 from splitbrain.harness.faults.crashes.crash import CRASH
@@ -43,18 +40,6 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter
 from splitbrain.harness.util.signals import defer_interrupts
 
-HELP = """Show which clusters and faults work on this machine.
-
-The command starts three nodes on each type of cluster, probes what each fault needs, and removes everything again.
-It gives the reason and the remedy for anything that does not work.
-
-Exit status: 0 if `splitbrain run` works here without options, otherwise 4.
-
-Examples:
-  splitbrain doctor
-  splitbrain doctor --json
-"""
-
 
 class DoctorCheck(msgspec.Struct, frozen=True):
     """The result of trying one program, store, cluster or fault."""
@@ -67,8 +52,8 @@ class DoctorCheck(msgspec.Struct, frozen=True):
     fault_type: str = msgspec.field(default="", name="family")
 
 
-def diagnose_machine_support(json: JsonOption = False) -> None:
-    progress = SilentProgress() if json else make_progress_reporter()
+def diagnose_machine_support(args: DoctorArgs) -> None:
+    progress = SilentProgress() if args.json else make_progress_reporter()
     checks = [
         DoctorCheck("python", works=True, message=f"{platform.python_version()}, {describe_machine_limits()}"),
         _check_program_on_path("git", "needed for --build git:REVISION"),
@@ -82,7 +67,7 @@ def diagnose_machine_support(json: JsonOption = False) -> None:
         checks += _check_cluster_and_its_faults(cluster_type, progress)
     checks += [_check_store_installed(name) for name in _list_stores_that_need_packages()]
     works = _can_run_with_defaults(checks)
-    if json:
+    if args.json:
         print_json({"works": works, "findings": checks})
     else:
         _print_general_checks([check for check in checks if not check.fault_type])

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import shlex
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
 import typer
 
+from splitbrain.harness.commands.declarations.export import ExportArgs
 from splitbrain.harness.commands.shrink import write_bug_report_and_exit
 from splitbrain.harness.commands.terminal_output import (
-    FailingRunArgument,
-    JsonOption,
-    ResultsOption,
     print_json,
     print_lines_with_label,
     print_plain,
@@ -26,59 +23,29 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 
-HELP = """Export a failing run, so that others can reproduce it on real nodes.
-
-A run on real nodes becomes a folder that you can share, like the one that `shrink` writes. It has a scenario for
-`replay`, a test for pytest, a report, and the text for an issue. A few runs first measure how often the failure occurs.
-
-A simulated run becomes a scenario for --cluster local or docker, in which faults are triggered by events instead of
-times. Faults that the cluster does not support are translated or left out, and listed. Simulations that resemble the
-cluster then measure how often the failure occurs. Run the scenario with `replay`. To get a smaller one, shrink the
-result and export it again.
-
-Exit status: 0 written, 2 usage error or the run does not fail, 3 interrupted, or written although the failure did not
-occur in any of those simulations.
-
-Examples:
-  splitbrain export latest-violation tests/lost-update
-  splitbrain export latest-violation figure-8.json --cluster docker
-  splitbrain shrink figure-8.json --out small.json
-  splitbrain export small.json final.json --cluster docker
-  splitbrain replay final.json --cluster docker --times 10
-"""
-
 EXIT_NOT_REPRODUCED = 3
 MEASUREMENT_BUDGET_SECONDS = 240.0  # The time limit for the runs that measure how often a failure occurs on real nodes.
 
 
-def export_failing_run(
-    run: FailingRunArgument,
-    file: Annotated[
-        str,
-        typer.Argument(
-            metavar="PLACE",
-            help="The folder or scenario file to write. Default: a new folder next to the adapter or, for a simulated"
-            " run, a file in the run's folder.",
-        ),
-    ] = "",
-    cluster: Annotated[str, typer.Option(metavar="docker|local", help="The cluster that will run the scenario.")] = "",
-    out: ResultsOption = "results",
-    json: JsonOption = False,
-) -> None:
-    source = load_run_or_scenario_to_replay(Path(out), run)
+def export_failing_run(args: ExportArgs) -> None:
+    source = load_run_or_scenario_to_replay(Path(args.out), args.run)
     original_cluster = source.scenario.plan.cluster
-    if original_cluster != "sim" and cluster in {"", original_cluster}:
-        write_bug_report_and_exit(source, MEASUREMENT_BUDGET_SECONDS, Path(out), file, json=json, only_measure=True)
-    if not cluster:
+    if original_cluster != "sim" and args.cluster in {"", original_cluster}:
+        write_bug_report_and_exit(
+            source, MEASUREMENT_BUDGET_SECONDS, Path(args.out), args.file, json=args.json, only_measure=True
+        )
+    if not args.cluster:
         raise UsageError("choose a cluster: --cluster local or --cluster docker")
-    cluster = require_known_name("cluster", cluster, NODE_START_NS)
-    require_builtin_store(source.scenario, run)
-    target = Path(file) if file else source.scenario_path.with_name(f"{source.scenario_path.stem}-{cluster}.json")
+    cluster = require_known_name("cluster", args.cluster, NODE_START_NS)
+    require_builtin_store(source.scenario, args.run)
+    target = (
+        Path(args.file) if args.file else source.scenario_path.with_name(f"{source.scenario_path.stem}-{cluster}.json")
+    )
     if not target.absolute().parent.is_dir():
         raise UsageError(f"{target} cannot be written: there is no folder {target.absolute().parent}")
     result = convert_scenario_for_real_cluster(source.scenario, cluster, make_progress_reporter())
     target.write_bytes(encode_scenario(result.scenario))
-    if json:
+    if args.json:
         print_json({**msgspec.to_builtins(result), "scenario": str(target)})
     else:
         _print_export_result(result, target, cluster)

@@ -5,68 +5,21 @@ from __future__ import annotations
 import math
 import os
 from contextlib import suppress
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 import typer
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_connection_info
-from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_plain
+from splitbrain.harness.commands.declarations.kv import SUBCOMMANDS, KvArgs
+from splitbrain.harness.commands.terminal_output import print_json, print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.access import read_token
-from splitbrain.raftnode.bodies import PAGE_ITEMS, BatchBody, ChangeBody, Status, TxnBody
+from splitbrain.raftnode.bodies import BatchBody, ChangeBody, Status, TxnBody
 from splitbrain.raftnode.client import Attempt, CasMismatchError, Client, KvError, NodeBody, Step
 
-
-class _KvSubcommand(NamedTuple):
-    arguments: str
-    description: str
-
-
-SUBCOMMANDS = {
-    "get": _KvSubcommand("KEY", "read a value"),
-    "put": _KvSubcommand("KEY VALUE", "write a value"),
-    "cas": _KvSubcommand("KEY OLD NEW", "write NEW if the value is OLD"),
-    "append": _KvSubcommand("KEY ELEMENT", "append to a list"),
-    "delete": _KvSubcommand("KEY", "delete a key"),
-    "scan": _KvSubcommand("PREFIX", "list the keys with this prefix, and their values"),
-    "txn": _KvSubcommand("JSON", "compare values, then write all or nothing"),
-    "batch": _KvSubcommand("JSON", "send several operations in one request"),
-    "status": _KvSubcommand("", "show each node's role, log and disk"),
-    "log": _KvSubcommand("NODE", "show the last entries of a node's log"),
-    "snapshot": _KvSubcommand("NODE", "make a node write a snapshot"),
-    "transfer": _KvSubcommand("NODE", "make a node the leader"),
-    "members": _KvSubcommand("NODE", "list the members that a node knows of"),
-    "join": _KvSubcommand("NODE", "add a node to the members"),
-    "leave": _KvSubcommand("NODE", "remove a node from the members"),
-    "change": _KvSubcommand("JSON", "add and remove several members at once"),
-}
-SUBCOMMAND_HELP = "\n".join(
-    f"  {f'{name} {subcommand.arguments}':<20}{subcommand.description}" for name, subcommand in SUBCOMMANDS.items()
-)
-HELP = f"""Read and write in a cluster of the built-in Raft store, and change its members.
-
-The command uses the cluster that `splitbrain node` runs, or the one given by --endpoints. A value is treated as JSON if
-it is valid JSON, and as a string otherwise.
-
-{SUBCOMMAND_HELP}
-
-Exit status: 0 done, 1 the value is missing or not the expected one, 2 usage error, 4 the request failed or its outcome
-is unknown (the message says which).
-
-Examples:
-  splitbrain kv put x 5
-  splitbrain kv get x --explain
-  splitbrain kv scan user/ --limit 10
-  splitbrain kv batch '{{"operations": [{{"op": "put", "key": "a", "value": 1}}, {{"op": "get", "key": "b"}}]}}'
-  splitbrain kv txn '{{"compare": [{{"key": "a", "op": ">=", "value": 1}}], \
-"then": [{{"op": "put", "key": "a", "value": 0}}]}}'
-  splitbrain kv change '{{"voters": [{{"id": "n4", "peer": "10.0.0.4:7002", "client": "http://10.0.0.4:7001"}}], \
-"remove": ["n1"]}}'
-  splitbrain kv get x --endpoints n1=http://127.0.0.1:7600,n2=http://127.0.0.1:7601
-"""
 EXIT_UNEXPECTED_VALUE = 1
 # The message that --explain prints for each step in a request's trace. If a step is not listed here, only its name is
 # printed.
@@ -94,57 +47,45 @@ class _UnreachableNode(msgspec.Struct):
     error: str
 
 
-def send_key_value_request(
-    subcommand: Annotated[str, typer.Argument(metavar="COMMAND", help="One of the commands above.")],
-    arguments: Annotated[list[str] | None, typer.Argument(metavar="ARGUMENT", help="The command's arguments.")] = None,
-    endpoints: Annotated[str | None, typer.Option(metavar="n1=URL,...", help="The addresses of the nodes.")] = None,
-    token_file: Annotated[str, typer.Option(metavar="FILE", help="With --endpoints: the cluster's access token.")] = "",
-    authority: Annotated[
-        str, typer.Option(metavar="FILE", help="With --endpoints: the CA certificate that signed those of the nodes.")
-    ] = "",
-    stale: Annotated[
-        bool, typer.Option("--stale", help="With get or scan: read the local state of any node, which may be stale.")
-    ] = False,
-    after: Annotated[str, typer.Option(help="With scan: list only the keys after this one.")] = "",
-    limit: Annotated[int, typer.Option(help="With scan or log: the maximum number of keys or entries.")] = PAGE_ITEMS,
-    seconds: Annotated[float, typer.Option("--timeout", help="Give up after this many seconds.")] = 10.0,
-    explain: Annotated[
-        bool, typer.Option("--explain", help="Print each step of the request, with its node and time.")
-    ] = False,
-    json: JsonOption = False,
-) -> None:
-    arguments = arguments or []
-    _validate_subcommand(subcommand, arguments)
-    _require_utf8(*arguments, after)
-    if not 0 < seconds < math.inf:
-        raise UsageError(f"--timeout must be a number of seconds above 0, not {seconds:g}")
+def send_key_value_request(args: KvArgs) -> None:
+    arguments = args.arguments or []
+    _validate_subcommand(args.subcommand, arguments)
+    _require_utf8(*arguments, args.after)
+    if not 0 < args.seconds < math.inf:
+        raise UsageError(f"--timeout must be a number of seconds above 0, not {args.seconds:g}")
     access = read_dev_cluster_connection_info()
-    if endpoints:
-        access = DevClusterAccess(_parse_endpoints(endpoints), _read_token_file(token_file), authority)
+    if args.endpoints:
+        access = DevClusterAccess(_parse_endpoints(args.endpoints), _read_token_file(args.token_file), args.authority)
     if not access.urls:
         raise UsageError("no cluster runs here; start one with `splitbrain node`, or give --endpoints")
     attempts: list[Attempt] = []
-    on_attempt = attempts.append if explain else None
+    on_attempt = attempts.append if args.explain else None
     try:
         with Client(
-            access.urls, deadline_seconds=seconds, on_attempt=on_attempt, token=access.token, authority=access.authority
+            access.urls,
+            deadline_seconds=args.seconds,
+            on_attempt=on_attempt,
+            token=access.token,
+            authority=access.authority,
         ) as client:
-            result = _run_data_subcommand(client, subcommand, arguments, stale=stale, after=after, limit=limit)
+            result = _run_data_subcommand(
+                client, args.subcommand, arguments, stale=args.stale, after=args.after, limit=args.limit
+            )
             if result is None:
-                result = _run_admin_subcommand(client, subcommand, arguments, list(access.urls), limit=limit)
+                result = _run_admin_subcommand(client, args.subcommand, arguments, list(access.urls), limit=args.limit)
     except CasMismatchError as error:
         result = {"swapped": False, "actual": error.actual}
     except KvError as error:
         if error.code.startswith("bad-") or error.code == "too-large":
             raise UsageError(str(error)) from error
-        if explain and not json:
+        if args.explain and not args.json:
             _print_request_traces(attempts)
         raise ClusterError("; ".join([str(error), *getattr(error, "__notes__", ())])) from error
     # Before its first write, the client opens a session with the store. The user did not ask for that step, so
     # --explain does not show it.
     attempts = [attempt for attempt in attempts if attempt.path != "/sessions"]
-    if json:
-        print_json({**result, "attempts": attempts} if explain else result)
+    if args.json:
+        print_json({**result, "attempts": attempts} if args.explain else result)
     else:
         _print_result_fields(result)
         _print_request_traces(attempts)

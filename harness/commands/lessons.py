@@ -11,7 +11,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.declarations.lessons import LessonsArgs
+from splitbrain.harness.commands.terminal_output import print_json, print_plain
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.demos.bank import (
     BANK_KEY,
@@ -34,17 +35,6 @@ from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import SilentProgress, make_progress_reporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.scripted_load import PlannedOp
-
-HELP = """Write a page that shows how Raft works, in eight short lessons.
-
-The page plays automatically. Each lesson shows a simulated run: an election with a split vote, the life of a write, the
-repair of a log, a snapshot, a membership change, two simultaneous withdrawals from one account (with the correct build
-and with a planted bug), and a stale read.
-
-Examples:
-  splitbrain lessons
-  splitbrain lessons --out my-results
-"""
 
 PAGE_NAME = "lessons.html"
 STALE_READ_BUILD = "bug:read-without-quorum"
@@ -169,8 +159,8 @@ LESSONS = (
 )
 
 
-def write_raft_lessons_page(out: ResultsOption = "results", json: JsonOption = False) -> None:
-    folder, progress = Path(out), make_progress_reporter()
+def write_raft_lessons_page(args: LessonsArgs) -> None:
+    folder, progress = Path(args.out), make_progress_reporter()
     require_writable_results_dir(folder)
     chapters = []
     for lesson in LESSONS:
@@ -179,7 +169,7 @@ def write_raft_lessons_page(out: ResultsOption = "results", json: JsonOption = F
     folder.mkdir(parents=True, exist_ok=True)
     html = render_run_animation_page(Walkthrough(chapters), "Raft in eight lessons", "", Outcome.PASS, autoplay=True)
     page = write_atomically(folder / PAGE_NAME, html)
-    if json:
+    if args.json:
         print_json({"page": str(page), "lessons": [chapter.title for chapter in chapters]})
     else:
         print_plain(str(page))

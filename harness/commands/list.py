@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Annotated
 
-import typer
 from rich.markup import escape
 from rich.table import Column, Table
 
@@ -19,7 +17,8 @@ from splitbrain.harness.campaigns.bug_detection_stats import (
     format_date_range_and_python_versions,
     read_bug_detection_stats,
 )
-from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json
+from splitbrain.harness.commands.declarations.list import ListArgs
+from splitbrain.harness.commands.terminal_output import make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import make_plan
 from splitbrain.harness.config.spec import CHAOS, RunSpec
@@ -29,18 +28,6 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.workloads.catalog import WORKLOADS
-
-HELP = """List systems, workloads, kinds of request, faults, planted bugs or models.
-
-Each type of fault has several kinds, which you can select individually: `run --faults isolate-leader,kill:all`. Planted
-bugs are deliberately broken builds of the built-in Raft store. Those that ordinary runs can find are listed first.
-
-Examples:
-  splitbrain list bugs
-  splitbrain list bugs --measured
-  splitbrain list faults --json
-  splitbrain list requests --system etcd
-"""
 
 CHAOS_DESCRIPTION = (
     "combines all types of fault, and on real nodes starts with those that it has tried least; with --cluster sim, the"
@@ -57,31 +44,23 @@ ListEntry = dict[str, str | list[str]]
 """One item that `splitbrain list` prints. Its keys serve as JSON keys with `--json`, and otherwise as labels."""
 
 
-def print_available_choices(
-    category: Annotated[
-        str,
-        typer.Argument(
-            metavar="LIST", help="systems, workloads, requests, faults, bugs or models.", show_default=False
-        ),
-    ] = "",
-    measured: Annotated[
-        bool, typer.Option("--measured", help="With bugs: show how quickly the simulator finds each one.")
-    ] = False,
-    system: Annotated[str, typer.Option(help="With requests: only those of this store, with its adapter's own.")] = "",
-    json: JsonOption = False,
-) -> None:
-    if not category:
+def print_available_choices(args: ListArgs) -> None:
+    if not args.category:
         raise UsageError(f"choose a list: {', '.join(LISTERS)}")
-    if measured and category != "bugs":
-        raise UsageError(f"--measured works only with bugs, not with {category}")
-    if system and category != "requests":
-        raise UsageError(f"--system works only with requests, not with {category}")
-    if measured:
-        _print_detection_table(json=json)
+    if args.measured and args.category != "bugs":
+        raise UsageError(f"--measured works only with bugs, not with {args.category}")
+    if args.system and args.category != "requests":
+        raise UsageError(f"--system works only with requests, not with {args.category}")
+    if args.measured:
+        _print_detection_table(json=args.json)
         return
-    entries = _list_adapter_requests(system) if system else LISTERS[require_known_name("list", category, LISTERS)]()
-    if json:
-        print_json({category: entries})
+    entries = (
+        _list_adapter_requests(args.system)
+        if args.system
+        else LISTERS[require_known_name("list", args.category, LISTERS)]()
+    )
+    if args.json:
+        print_json({args.category: entries})
         return
     unsent = [str(entry["name"]) for entry in entries if entry.get("off") == NOT_IN_CLIENT]
     for entry in entries:
@@ -89,7 +68,7 @@ def print_available_choices(
             _print_list_entry(entry)
     if unsent:
         make_stdout_console().print(f"\n{NOT_IN_CLIENT}: {', '.join(unsent)}")
-    if category == "faults":
+    if args.category == "faults":
         make_stdout_console().print(f"\n{AIMED_FAULTS_NOTE}")
 
 

@@ -5,16 +5,12 @@ from __future__ import annotations
 import re
 import shlex
 from pathlib import Path
-from typing import Annotated
-
-import typer
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
-from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
+from splitbrain.harness.commands.declarations.new import NewArgs
 from splitbrain.harness.commands.new_compose_adapter import DEFAULT_COMPOSE_ADAPTER_NAME, write_compose_adapter
 from splitbrain.harness.commands.new_protocol_adapter import write_protocol_adapter
 from splitbrain.harness.commands.starter_client import (
-    CLIENT_TEMPLATES,
     replace_python_client,
     write_client_template,
 )
@@ -22,64 +18,35 @@ from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 
-HELP = """Create a starter adapter for your own store.
-
-A small replicated store is written next to the adapter. It lets you watch a run find a stale read, before you replace
-it with your own store. With --protocol, the adapter inherits a ready client instead.
-
-Examples:
-  splitbrain new system my_store
-  splitbrain new system my_store --client go
-  splitbrain new system shop --compose compose.yaml
-  splitbrain new system objects --protocol s3 --compose compose.yaml
-  splitbrain try my_store.py
-  splitbrain run --system my_store.py --nodes 3 --faults partition
-"""
-
 TEMPLATE_KINDS = ("system",)
 SKELETON_FOLDER = ADAPTERS_FOLDER / "skeleton"
 
 
-def create_starter_adapter(
-    kind: Annotated[str, typer.Argument(metavar="system", help="What to create: the adapter of a system.")],
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the file, without .py.")] = "",
-    client: Annotated[
-        str | None,
-        typer.Option(metavar="LANGUAGE", help=f"Write the client as a program: {', '.join(CLIENT_TEMPLATES)}."),
-    ] = None,
-    compose: Annotated[
-        list[Path],
-        typer.Option(metavar="FILE", help="Test the services of this Compose file. Repeat it for override files."),
-    ] = [],  # noqa: B006
-    protocol: Annotated[
-        str | None,
-        typer.Option(metavar="NAME", help=f"Use the client for a standard protocol: {', '.join(PROTOCOLS)}."),
-    ] = None,
-) -> None:
-    require_known_name("kind of file", kind, TEMPLATE_KINDS)
-    if not name and not compose:
+def create_starter_adapter(args: NewArgs) -> None:
+    require_known_name("kind of file", args.kind, TEMPLATE_KINDS)
+    if not args.name and not args.compose:
         raise UsageError(f"the adapter needs a name, as in `{PROGRAM} new system my_store`")
-    name = name or DEFAULT_COMPOSE_ADAPTER_NAME
+    name = args.name or DEFAULT_COMPOSE_ADAPTER_NAME
     adapter_path = Path(name if name.endswith(".py") else f"{name}.py")
     if not re.fullmatch(r"[A-Za-z_]\w*", adapter_path.stem):
         raise UsageError(
             f"{adapter_path.name} must have the name of a Python module (letters, digits and _),"
             f" not {adapter_path.stem!r}"
         )
-    if protocol is not None:
-        if client is not None:
+    if args.protocol is not None:
+        if args.client is not None:
             raise UsageError("--protocol brings its own client: leave out --client")
-        write_protocol_adapter(protocol, compose, adapter_path)
+        write_protocol_adapter(args.protocol, args.compose, adapter_path)
         return
-    if compose:
-        write_compose_adapter(compose, adapter_path, client)
+    if args.compose:
+        write_compose_adapter(args.compose, adapter_path, args.client)
         return
     server_path = adapter_path.with_name(f"{adapter_path.stem}_server.py")
     for path in (adapter_path, server_path):
         if path.exists():
             raise UsageError(f"{path} already exists: choose another name")
     adapter_source = _fill_in_adapter_skeleton(adapter_path, server_path)
-    written_client = write_client_template(client, adapter_path) if client is not None else None
+    written_client = write_client_template(args.client, adapter_path) if args.client is not None else None
     if written_client:
         adapter_source = replace_python_client(adapter_source, written_client)
     server_source = (SKELETON_FOLDER / "store.py").read_text(encoding="utf-8")

@@ -10,9 +10,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Annotated, NoReturn
-
-import typer
+from typing import NoReturn
 
 from splitbrain.harness.adapters.builtin.builds import NodeBuild, resolve_build
 from splitbrain.harness.clusters.dev_cluster import (
@@ -21,6 +19,7 @@ from splitbrain.harness.clusters.dev_cluster import (
     list_nodes_missing_from_saved_cluster,
     run_dev_cluster,
 )
+from splitbrain.harness.commands.declarations.node import NodeArgs
 from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.config.node_counts import MAX_NODES
 from splitbrain.harness.nodes.cluster_node import ClusterNode
@@ -28,16 +27,6 @@ from splitbrain.harness.process.ledger import temp_folder_prefix
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.client import Client, KvError
-
-HELP = """Start a local cluster of the built-in Raft store, to experiment with.
-
-Use the cluster with `splitbrain kv` in another terminal. Ctrl-C stops it.
-
-Examples:
-  splitbrain node --nodes 3
-  splitbrain node --secure
-  splitbrain node --nodes 5 --data my-cluster --build bug:no-dedup
-"""
 
 READY_TIMEOUT_SECONDS = 10.0
 READY_POLL_INTERVAL_SECONDS = 0.05
@@ -52,32 +41,16 @@ NODE_OPTION_BY_SECRET = {
 }
 
 
-def start_playground_cluster(
-    nodes: Annotated[int, typer.Option(help="Number of nodes.")] = 3,
-    build: Annotated[
-        str, typer.Option(help="The version to start: current, git:REVISION, or bug:NAME (see `list bugs`).")
-    ] = "current",
-    data: Annotated[
-        Path | None, typer.Option(metavar="FOLDER", help="Keep the data here. By default, it is deleted at the end.")
-    ] = None,
-    secure: Annotated[
-        bool,
-        typer.Option(
-            "--secure",
-            help="Use TLS, certificates between the nodes, and an access token. `kv` finds them automatically.",
-        ),
-    ] = False,
-    port: Annotated[int, typer.Option(help="The port of the first node. Ports that are in use are skipped.")] = 7600,
-) -> None:
-    if not 1 <= nodes <= MAX_NODES:
-        raise UsageError(f"--nodes must be between 1 and {MAX_NODES}, not {nodes}")
-    if not 1 <= port <= 65535:
-        raise UsageError(f"--port must be between 1 and 65535, not {port}")
-    node_build = resolve_build(build, "local")
+def start_playground_cluster(args: NodeArgs) -> None:
+    if not 1 <= args.nodes <= MAX_NODES:
+        raise UsageError(f"--nodes must be between 1 and {MAX_NODES}, not {args.nodes}")
+    if not 1 <= args.port <= 65535:
+        raise UsageError(f"--port must be between 1 and 65535, not {args.port}")
+    node_build = resolve_build(args.build, "local")
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as temporary_folder:
-        folder = (data or Path(temporary_folder)).absolute()
-        joining_nodes = list_nodes_missing_from_saved_cluster(folder, nodes)
-        cluster = start_builtin_cluster(nodes, node_build, folder, port, secure=secure)
+        folder = (args.data or Path(temporary_folder)).absolute()
+        joining_nodes = list_nodes_missing_from_saved_cluster(folder, args.nodes)
+        cluster = start_builtin_cluster(args.nodes, node_build, folder, args.port, secure=args.secure)
         with cluster as (access, running_nodes), contextlib.suppress(KeyboardInterrupt):
             for node, url in access.urls.items():
                 print_plain(f"{node}  {url}")

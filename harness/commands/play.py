@@ -2,34 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-import typer
-
+from splitbrain.harness.commands.declarations.play import PlayArgs
 from splitbrain.harness.demos.game_web_app import create_game_web_app
 from splitbrain.harness.web.server import serve_until_interrupted
 
-HELP = """Play with a simulated cluster of the built-in Raft store in the browser.
 
-Advance the time, write and read at any node, and partition or kill nodes. Then check whether the responses are
-linearizable, which means that a single correct machine could have given them.
-
-Examples:
-  splitbrain play
-  splitbrain play --build bug:read-without-quorum
-
-With this bug, you can cause a stale read by hand: isolate the leader, write at another node, and read at the old
-leader.
-"""
-
-
-def serve_fault_injection_game(
-    build: Annotated[
-        str, typer.Option(help="The version of the built-in store: current, or bug:NAME (see `list bugs`).")
-    ] = "current",
-    nodes: Annotated[int, typer.Option(min=1, max=9, help="Number of nodes.")] = 5,
-    port: Annotated[int, typer.Option(min=0, max=65535, help="The port to listen on.")] = 8801,
-) -> None:
+def serve_fault_injection_game(args: PlayArgs) -> None:
     serve_until_interrupted(
-        create_game_web_app(build, nodes), "127.0.0.1", port, "open {} in a browser (Ctrl-C ends it)"
+        create_game_web_app(args.build, args.nodes), "127.0.0.1", args.port, "open {} in a browser (Ctrl-C ends it)"
     )

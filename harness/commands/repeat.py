@@ -22,10 +22,8 @@ from rich.markup import escape
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.run_options import ClusterOption, SeedsOption, SetOption
+from splitbrain.harness.commands.declarations.repeat import RepeatArgs
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
     make_stdout_console,
     print_json,
     print_plain,
@@ -47,21 +45,6 @@ from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.text_files import read_user_toml
-
-HELP = """Try to reproduce the claims of a published report, with your version of the store and your settings.
-
-Each claim is a `splitbrain run` that is repeated with different seeds until the claimed failure occurs. Without a name,
-the command lists the available reports. You can describe another report in a TOML file: see harness/published/ for
-examples.
-
-Exit status: 0 no claim was reproduced, 1 a claim was reproduced, 3 all runs of a claim were inconclusive, or
-interrupted, 4 the store is not installed or cannot be started.
-
-Examples:
-  splitbrain repeat
-  splitbrain repeat jepsen:mariadb-galera-12.1.2
-  splitbrain repeat jepsen:mariadb-galera-12.1.2 --set sync=1
-"""
 
 PUBLISHED_REPORTS_FOLDER = Path(__file__).resolve().parents[1] / "published"
 STORE_LOCATION_SETTINGS = frozenset({"program", "home"})
@@ -122,48 +105,43 @@ class ClaimResult(msgspec.Struct):
     command: str = ""
 
 
-def reproduce_published_report(
-    report: Annotated[
-        str, typer.Argument(metavar="REPORT", help="The name of a report, or a TOML file.", show_default=False)
-    ] = "",
-    options: SetOption = [],  # noqa: B006
-    cluster: ClusterOption = "",
-    seeds: SeedsOption = None,
-    out: ResultsOption = "results",
-    json: JsonOption = False,
-) -> None:
+def reproduce_published_report(args: RepeatArgs) -> None:
     shipped = {path.stem.replace("-", ":", 1): path for path in sorted(PUBLISHED_REPORTS_FOLDER.glob("*.toml"))}
-    if not report:
+    if not args.report:
         for name, path in shipped.items():
             print_plain(f"{name:<32} {read_published_bug_report(path).title}")
         return
-    path = Path(report) if report.endswith(".toml") else shipped[require_known_name("report", report, shipped)]
+    path = (
+        Path(args.report)
+        if args.report.endswith(".toml")
+        else shipped[require_known_name("report", args.report, shipped)]
+    )
     published = read_published_bug_report(path)
-    common_options = [f"--out={out}"]
-    if cluster:
-        common_options.append(f"--cluster={cluster}")
+    common_options = [f"--out={args.out}"]
+    if args.cluster:
+        common_options.append(f"--cluster={args.cluster}")
     for claim in published.claims:
-        if not _find_reason_to_skip_claim(claim, options):
-            _require_installed_store([*_build_run_options(claim, path.parent, options), *common_options])
-    if not json:
+        if not _find_reason_to_skip_claim(claim, args.options):
+            _require_installed_store([*_build_run_options(claim, path.parent, args.options), *common_options])
+    if not args.json:
         heading = f"[bold]{escape(published.title)}[/], {published.published}: {escape(published.url)}"
         make_stdout_console().print(heading)
     results: list[ClaimResult] = []
     try:
         for number, claim in enumerate(published.claims, 1):
             make_progress_reporter().print_message(f"claim {number} of {len(published.claims)}: {claim.statement}")
-            if reason := _find_reason_to_skip_claim(claim, options):
+            if reason := _find_reason_to_skip_claim(claim, args.options):
                 results.append(ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, reason))
             else:
-                run_options = [*_build_run_options(claim, path.parent, options), *common_options]
-                seed_range = parse_seed_range(seeds) if seeds else range(1, claim.max_runs + 1)
+                run_options = [*_build_run_options(claim, path.parent, args.options), *common_options]
+                seed_range = parse_seed_range(args.seeds) if args.seeds else range(1, claim.max_runs + 1)
                 is_first_claim = not any(result.runs for result in results)
                 results.append(_try_claim(claim, run_options, seed_range, is_first_claim=is_first_claim))
-            if not json:
+            if not args.json:
                 _print_claim_result(results[-1])
     finally:
         # After Ctrl-C, the results for the anomalies that were already tested are still printed.
-        if json and results:
+        if args.json and results:
             print_json({"report": published, "claims": results})
     raise typer.Exit(EXIT_STATUS[_decide_overall_outcome(results)])
 

@@ -8,28 +8,22 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import NoReturn
 
 import msgspec
 import typer
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.commands.run_options import (
-    OwnedHostsOption,
-    SetOption,
-    SkipAdapterCheckOption,
-)
+from splitbrain.harness.commands.declarations.replay import ReplayArgs
 from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
     print_json,
     print_plain,
     split_comma_option,
 )
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
 from splitbrain.harness.config.spec import parse_cluster_type
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
 from splitbrain.harness.failures.recurrence import Attempt, Recurrence, replay_until_failure_recurs
@@ -54,97 +48,41 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Repeat a run or a scenario file, once or many times.
 
-In the simulator, every event is identical as long as the node, the simulator and Python are the same. On real nodes,
-the run gets the same operations, and the same faults after the same events. With crash, compound or maintenance faults
-it gets new operations, because the steps of those faults take a different time in each run. The command first lists
-what the cluster does not support, and at the end prints how often the failure occurred.
-
-On real nodes, one such run often misses the failure. With --budget, the command instead takes the faults that most
-likely caused it, and repeats them many times in each run. It adds more faults from run to run, and stops as soon as the
-same failure is back. To test a fix, add --build or --set.
-
-Exit status: as for `run`, by the worst outcome of all runs. It is also 4 if a simulated replay of the same build
-diverged.
-
-Examples:
-  splitbrain replay latest-violation
-  splitbrain replay latest-violation --budget 2m
-  splitbrain replay latest-violation --times 50
-  splitbrain replay latest-violation --cluster local --times 10
-  splitbrain replay latest-violation --build current --times 3
-"""
-
-
-def replay_saved_run(
-    context: typer.Context,
-    run: Annotated[
-        str,
-        typer.Argument(
-            metavar="RUN", help="The run's folder or name, `latest`, `latest-violation`, or a scenario file."
-        ),
-    ],
-    cluster: Annotated[
-        str,
-        typer.Option(
-            help="Where to repeat the run: local, docker or sim. Default: the run's own cluster, but sim for the"
-            " built-in Raft store, unless the run has crash, compound or maintenance faults.",
-            show_default=False,
-        ),
-    ] = "",
-    times: Annotated[
-        int, typer.Option(help="Number of runs. In the simulator, each has different delays, disks and clocks.")
-    ] = 1,
-    budget: Annotated[
-        str | None,
-        typer.Option(
-            metavar="DURATION",
-            help="On real nodes, repeat the likeliest faults until the same failure is back, for about this"
-            " time, such as 90 (seconds) or 2m.",
-            show_default=False,
-        ),
-    ] = None,
-    build: Annotated[str, typer.Option(help="Test another build. Default: the run's own build.")] = "",
-    options: SetOption = [],  # noqa: B006
-    skip_adapter_check: SkipAdapterCheckOption = False,
-    i_own: OwnedHostsOption = "",
-    out: ResultsOption = "results",
-    world: Annotated[int, typer.Option(hidden=True, help="The simulator's salt for the first run of --times.")] = 0,
-    json: JsonOption = False,
-) -> None:
-    if cluster:
-        cluster = parse_cluster_type(cluster)
-    budget_seconds = parse_budget_seconds(budget)
-    _validate_times(times, budget_seconds)
-    source = change_store_settings(load_run_or_scenario_to_replay(Path(out), run), tuple(options))
-    source = _apply_confirmations(source, split_comma_option(i_own), skip_adapter_check=skip_adapter_check)
+def replay_saved_run(args: ReplayArgs) -> None:
+    cluster = parse_cluster_type(args.cluster) if args.cluster else ""
+    budget_seconds = parse_budget_seconds(args.budget)
+    _validate_times(args.times, budget_seconds)
+    source = change_store_settings(load_run_or_scenario_to_replay(Path(args.out), args.run), tuple(args.options))
+    source = _apply_confirmations(source, split_comma_option(args.i_own), skip_adapter_check=args.skip_adapter_check)
     plan = source.scenario.plan
-    folder, progress = Path(out).absolute(), make_progress_reporter()
+    folder, progress = Path(args.out).absolute(), make_progress_reporter()
     if budget_seconds:
         cluster = cluster or plan.cluster
         if cluster == "sim":
             raise UsageError("--budget is for real nodes: a simulated replay is exact. Omit it, or add --cluster local")
         recurrence = replay_until_failure_recurs(
-            source, cluster, budget_seconds, folder, build, progress, sys.argv[1:], context.obj
+            source, cluster, budget_seconds, folder, args.build, progress, sys.argv[1:], args.context.obj
         )
-        _print_attempts_and_exit(recurrence, json=json)
+        _print_attempts_and_exit(recurrence, json=args.json)
     if not cluster:
         # The built-in store is normally replayed in the simulator. But the simulator cannot reproduce some faults
         # exactly: crashes at a chosen system call, faults with several steps, and admin commands such as a compaction.
         # A run with any of these is replayed on its original type of cluster.
         cluster = "sim" if plan.system == BUILTIN and not has_scripted_faults(source.scenario) else plan.cluster
     if cluster != "sim":
-        statistics = replay_on_real_cluster(source, cluster, times, folder, build, progress, sys.argv[1:])
-        _print_statistics_and_exit(statistics, json=json)
-    require_builtin_store(source.scenario, run)
-    if options:
+        statistics = replay_on_real_cluster(source, cluster, args.times, folder, args.build, progress, sys.argv[1:])
+        _print_statistics_and_exit(statistics, json=args.json)
+    require_builtin_store(source.scenario, args.run)
+    if args.options:
         raise UsageError("--set is for real nodes: omit it, or add --cluster local")
-    if times > 1 or world:
+    if args.times > 1 or args.world:
         _print_statistics_and_exit(
-            replay_with_varied_timing(source, world or 1, times, folder, build, progress), json=json
+            replay_with_varied_timing(source, args.world or 1, args.times, folder, args.build, progress), json=args.json
         )
-    _print_exact_replay_and_exit(replay_in_simulator(source, folder, build, progress, sys.argv[1:]), json=json)
+    _print_exact_replay_and_exit(
+        replay_in_simulator(source, folder, args.build, progress, sys.argv[1:]), json=args.json
+    )
 
 
 def _apply_confirmations(source: ReplaySource, hosts: tuple[str, ...], *, skip_adapter_check: bool) -> ReplaySource:

@@ -5,15 +5,11 @@ from __future__ import annotations
 import contextlib
 import os
 from pathlib import Path
-from typing import Annotated
 
 import typer
 
+from splitbrain.harness.commands.declarations.report import ReportArgs
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
-    RunArgument,
-    TrustOption,
     print_json,
     print_notice,
     print_plain,
@@ -29,32 +25,11 @@ from splitbrain.harness.runner.reanalysis import reanalyze_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
-HELP = """Regenerate the report of a run from its files, and print the path of the page.
 
-This is useful after an update of Splitbrain, or if the first report could not be written.
-
-With --reanalyze, this version of Splitbrain judges the run again, without a cluster, and shows what differs from the
-stored outcome. That changes no file. The exit status is then that of the new outcome.
-
-Examples:
-  splitbrain report latest
-  splitbrain report results/sample
-  splitbrain report latest-violation --reanalyze
-"""
-
-
-def regenerate_run_report(
-    run: RunArgument = "latest",
-    out: ResultsOption = "results",
-    json: JsonOption = False,
-    reanalyze: Annotated[
-        bool, typer.Option("--reanalyze", help="Judge the run again, and show what differs from its stored outcome.")
-    ] = False,
-    trust: TrustOption = None,
-) -> None:
-    folder = find_run_folder(Path(out), run)
-    if reanalyze:
-        raise typer.Exit(EXIT_STATUS[_print_reanalysis(folder, trust or [], as_json=json)])
+def regenerate_run_report(args: ReportArgs) -> None:
+    folder = find_run_folder(Path(args.out), args.run)
+    if args.reanalyze:
+        raise typer.Exit(EXIT_STATUS[_print_reanalysis(folder, args.trust or [], as_json=args.json)])
     if not (folder / "history.jsonl").exists() and (folder / "report.html").exists():
         raise UsageError(
             f"the history of {folder.name} was deleted: its report.html stays as it is, since a new one would show less"
@@ -69,9 +44,9 @@ def regenerate_run_report(
     page = write_report(folder)
     with contextlib.suppress(OSError):
         os.utime(folder.parent)  # The index looks into a night that has ended only if its folder has changed.
-    if folder.parent.parent == Path(out).resolve():
+    if folder.parent.parent == Path(args.out).resolve():
         write_run_index_page(folder.parent.parent)
-    if json:
+    if args.json:
         print_json({"run": str(folder), "outcome": outcome, "report": str(page)})
     else:
         print_plain(str(page))

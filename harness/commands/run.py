@@ -18,47 +18,10 @@ from splitbrain.harness.adapters.clients.results import OPENING_BALANCE
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.commands.declarations.run import RunArgs
+from splitbrain.harness.commands.given_options import find_settings_given_by_user, list_options_given_on_command_line
 from splitbrain.harness.commands.parallel_series import ParallelSeries
 from splitbrain.harness.commands.run_groups import summarize_groups
-from splitbrain.harness.commands.run_options import (
-    DEFAULT_FAULTS,
-    DEFAULT_PLAN,
-    DEFAULT_WORKLOADS,
-    BankDemoOption,
-    BudgetOption,
-    BuildOption,
-    ClusterOption,
-    ConcurrencyOption,
-    ConsistencyOption,
-    FaultsOption,
-    FolderNameOption,
-    JobsOption,
-    KeepGoingOption,
-    NodeAddressesOption,
-    NodesOption,
-    OtherBuildOption,
-    OwnedHostsOption,
-    PropertiesOption,
-    RateOption,
-    ScheduleOption,
-    ScheduleVersionOption,
-    SeedOption,
-    SeedsOption,
-    SetOption,
-    SituationsOption,
-    SkipAdapterCheckOption,
-    SkipExperimentsOption,
-    SkipRequestsOption,
-    StopAtViolationOption,
-    StrategyOption,
-    SystemOption,
-    TestsOtherBuildOption,
-    TimeOption,
-    VaryLoadOption,
-    WorkloadOption,
-    find_settings_given_by_user,
-    list_options_given_on_command_line,
-)
 from splitbrain.harness.commands.run_output import (
     exit_status_for_runs,
     print_run_result,
@@ -67,8 +30,6 @@ from splitbrain.harness.commands.run_output import (
 from splitbrain.harness.commands.seed_series import SeedSeries, run_seeds_sequentially
 from splitbrain.harness.commands.series_output import print_latest_run, print_results_of_runs
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
     make_stdout_console,
     print_json,
     print_lines_with_label,
@@ -89,6 +50,7 @@ from splitbrain.harness.config.spec import (
     parse_seed_range,
     record_settings_given_by_user,
 )
+from splitbrain.harness.defaults import DEFAULT_BUILD
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
 from splitbrain.harness.diagnosis.findings import EXIT_STATUS
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
@@ -109,99 +71,56 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import join_with_and
 
-HELP = """Test a store under load and faults, and decide whether it stayed linearizable.
-
-Without options, the command tests the built-in Raft store for 30 seconds, with five nodes as local processes, 40
-clients, partitions and kills. It then prints the outcome, the path of the report, and the command that repeats the run.
-To test your own store, start with `splitbrain new`.
-
-Exit status: 0 pass, 1 violation, 2 usage error, 3 inconclusive, 4 infrastructure error (nodes did not start, or the
-machine killed one).
-
-Examples:
-  splitbrain run
-  splitbrain run --system my_store.py --nodes 3 --faults partition
-  splitbrain run --system my_store.py --faults chaos --budget 10m
-  splitbrain run --system my_store.py --faults chaos --budget 6h --keep-going --jobs 8
-  splitbrain run --build bug:read-without-quorum --seeds 1..10
-  splitbrain run --cluster docker --faults partition,kill,pause --time 60
-  splitbrain run --cluster sim --faults chaos --seeds 1..100000 --budget 60
-  splitbrain run --workload bank --story
-"""
-
 BANK_DEMO_OPTIONS = {"workload", "story", "json"}
 
 
-def run_store_test(
-    context: typer.Context,
-    system: SystemOption = DEFAULT_PLAN.system,
-    build: BuildOption = DEFAULT_PLAN.build,
-    options: SetOption = [],  # noqa: B006
-    skip_adapter_check: SkipAdapterCheckOption = False,
-    cluster: ClusterOption = DEFAULT_PLAN.cluster,
-    nodes: NodesOption = str(DEFAULT_PLAN.nodes),
-    at: NodeAddressesOption = "",
-    i_own: OwnedHostsOption = "",
-    workload: WorkloadOption = DEFAULT_WORKLOADS,
-    consistency: ConsistencyOption = "",
-    rate: RateOption = DEFAULT_PLAN.rate,
-    concurrency: ConcurrencyOption = DEFAULT_PLAN.concurrency,
-    skip_requests: SkipRequestsOption = "",
-    vary_load: VaryLoadOption = "",
-    seconds: TimeOption = DEFAULT_PLAN.seconds,
-    seed: SeedOption = None,
-    faults: FaultsOption = DEFAULT_FAULTS,
-    schedule: ScheduleOption = "",
-    schedule_version: ScheduleVersionOption = DEFAULT_PLAN.schedule_version,
-    strategy: StrategyOption = "",
-    other_build: OtherBuildOption = "",
-    tests_other_build: TestsOtherBuildOption = False,
-    seeds: SeedsOption = None,
-    budget: BudgetOption = None,
-    jobs: JobsOption = 1,
-    keep_going: KeepGoingOption = False,
-    skip_experiments: SkipExperimentsOption = False,
-    situations: SituationsOption = False,
-    stop_at_violation: StopAtViolationOption = DEFAULT_PLAN.stop_at_violation,
-    promises: PropertiesOption = False,
-    story: BankDemoOption = False,
-    out: ResultsOption = DEFAULT_PLAN.out,
-    name: FolderNameOption = DEFAULT_PLAN.name,
-    json: JsonOption = False,
-) -> None:
-    if story:
-        _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
-    _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule, jobs)
-    budget_seconds = parse_budget_seconds(budget)
-    spec = RunSpec(
-        system=system,
-        cluster=cluster,
-        at=split_comma_option(at),
-        i_own=split_comma_option(i_own),
-        faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
-        seconds=seconds,
-        rate=rate,
-        concurrency=concurrency,
-        seed=secrets.randbelow(2**31) if seed is None else seed,
-        build=build,
-        options=tuple(options),
-        other_build=other_build,
-        tests_other_build=tests_other_build,
-        out=out,
-        name=name,
-        strategy=strategy,
-        schedule_version=schedule_version,
-        stop_at_violation=stop_at_violation,
-        skip_adapter_check=skip_adapter_check,
+def run_store_test(args: RunArgs) -> None:
+    if args.story:
+        _run_bank_demo_and_exit(list_options_given_on_command_line(args.context), args.workload, json=args.json)
+    _reject_conflicting_options(
+        list_options_given_on_command_line(args.context), args.cluster, args.schedule, args.jobs
     )
-    spec = _complete_spec(spec, context, nodes, workload, consistency, schedule, skip_requests, vary_load)
-    if seeds is None and budget is None:
-        _run_once_and_exit(spec, json=json, with_properties=promises)
-    seed_range = range(spec.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
+    budget_seconds = parse_budget_seconds(args.budget)
+    spec = RunSpec(
+        system=args.system,
+        cluster=args.cluster,
+        at=split_comma_option(args.at),
+        i_own=split_comma_option(args.i_own),
+        faults=tuple(map(expand_short_fault_name, split_comma_option(args.faults))),
+        seconds=args.seconds,
+        rate=args.rate,
+        concurrency=args.concurrency,
+        seed=secrets.randbelow(2**31) if args.seed is None else args.seed,
+        build=args.build,
+        options=tuple(args.options),
+        other_build=args.other_build,
+        tests_other_build=args.tests_other_build,
+        out=args.out,
+        name=args.name,
+        strategy=args.strategy,
+        schedule_version=args.schedule_version,
+        stop_at_violation=args.stop_at_violation,
+        skip_adapter_check=args.skip_adapter_check,
+    )
+    spec = _complete_spec(
+        spec,
+        args.context,
+        args.nodes,
+        args.workload,
+        args.consistency,
+        args.schedule,
+        args.skip_requests,
+        args.vary_load,
+    )
+    if args.seeds is None and args.budget is None:
+        _run_once_and_exit(spec, json=args.json, with_properties=args.promises)
+    seed_range = range(spec.seed, MAX_SEEDS) if args.seeds is None else parse_seed_range(args.seeds)
     if spec.cluster == "sim":
-        _search_seeds_and_exit(make_plan(spec), seed_range, budget_seconds, json=json, list_probes=situations)
-    runs = RunSeries(budget_seconds or math.inf, keep_interrupted=True, start_seconds=context.obj)
-    _run_series_and_exit(SeedSeries(runs, spec, seed_range, jobs, keep_going, not skip_experiments), json=json)
+        _search_seeds_and_exit(make_plan(spec), seed_range, budget_seconds, json=args.json, list_probes=args.situations)
+    runs = RunSeries(budget_seconds or math.inf, keep_interrupted=True, start_seconds=args.context.obj)
+    _run_series_and_exit(
+        SeedSeries(runs, spec, seed_range, args.jobs, args.keep_going, not args.skip_experiments), json=args.json
+    )
 
 
 def _complete_spec(
@@ -220,7 +139,7 @@ def _complete_spec(
         spec,
         nodes=len(spec.at) or node_counts.total_or(spec.nodes),
         role_counts=node_counts.by_role,
-        promises=parse_consistency_model(consistency) if consistency else DEFAULT_PLAN.promises,
+        promises=parse_consistency_model(consistency) if consistency else spec.promises,
         skip_requests=split_comma_option(skip_requests),
         vary_load=(split_comma_option(vary_load) or (NONE,)) if vary_load else (),
     )
@@ -269,7 +188,7 @@ def _run_bank_demo_and_exit(given_options: Collection[str], workload: str, *, js
         raise UsageError(
             f"--story works only with --workload bank, and with no other option: {PROGRAM} run --workload bank --story"
         )
-    demos = [run_bank_demo(build) for build in (DEFAULT_PLAN.build, BUGGY_BANK_BUILD)]
+    demos = [run_bank_demo(build) for build in (DEFAULT_BUILD, BUGGY_BANK_BUILD)]
     if json:
         print_json({"scenes": demos})
         raise typer.Exit

@@ -6,15 +6,14 @@ import os
 import shlex
 import shutil
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import NoReturn
 
 import msgspec
 import typer
 
+from splitbrain.harness.commands.declarations.shrink import ShrinkArgs
 from splitbrain.harness.commands.terminal_output import (
     EXIT_INTERRUPTED,
-    FailingRunArgument,
-    JsonOption,
     print_json,
     print_plain,
 )
@@ -41,24 +40,6 @@ from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Reduce a failing run to a minimal scenario with the same failure.
-
-On real nodes, the command brings the failure back as `replay --budget` does. It then makes many short runs with fewer
-faults, clients, nodes and operations. The smallest scenario that still fails often is written to a folder that you can
-share. That folder has a scenario for `replay`, a test for pytest, a report, and the text for an issue.
-
-For a simulated run (`run --cluster sim`), the command removes everything that the failure does not need, and prints the
-scenario step by step. A smaller scenario is accepted only if it fails in the same way, and at least as often as the
-original when delays, disks, clocks and timeouts vary.
-
-Exit status: 0 shrunk, 2 usage error or the run did not fail, 3 interrupted (the smallest scenario so far is written).
-
-Examples:
-  splitbrain shrink latest-violation
-  splitbrain shrink latest-violation --out tests/lost-update --budget 300
-  splitbrain shrink figure-8.json --budget 600 --json
-"""
-
 MINIMAL_MESSAGE = (
     "1-minimal: without any one of its faults, operations, clients or nodes, it fails less often or not at all"
 )
@@ -68,37 +49,17 @@ DEFAULT_REAL_BUDGET_SECONDS = 600.0
 DEFAULT_SIMULATED_BUDGET_SECONDS = 120.0
 
 
-def shrink_failing_run(
-    run: FailingRunArgument,
-    out: Annotated[
-        str,
-        typer.Option(
-            metavar="PLACE",
-            help="The folder or file to write. Default: a new folder next to the adapter or, for a simulated run,"
-            " shrunk.json in the run's folder.",
-        ),
-    ] = "",
-    budget: Annotated[
-        str | None,
-        typer.Option(
-            metavar="DURATION",
-            help="Stop after this time, such as 90 (seconds) or 5m, with the smallest scenario so far."
-            " A simulated scenario's failure rate is measured afterwards, which takes extra time."
-            " Default: 10m, or 2m for a simulated run.",
-            show_default=False,
-        ),
-    ] = None,
-    results: Annotated[str, typer.Option(help="The folder with all results.")] = "results",
-    json: JsonOption = False,
-) -> None:
-    budget_seconds = parse_budget_seconds(budget)
-    source = load_run_or_scenario_to_replay(Path(results), run)
+def shrink_failing_run(args: ShrinkArgs) -> None:
+    budget_seconds = parse_budget_seconds(args.budget)
+    source = load_run_or_scenario_to_replay(Path(args.results), args.run)
     if source.scenario.plan.cluster != "sim":
-        write_bug_report_and_exit(source, budget_seconds or DEFAULT_REAL_BUDGET_SECONDS, Path(results), out, json=json)
+        write_bug_report_and_exit(
+            source, budget_seconds or DEFAULT_REAL_BUDGET_SECONDS, Path(args.results), args.out, json=args.json
+        )
     if source.scenario.failure is None:
-        raise UsageError(f"{run} did not fail: name a run that ended as a violation")
-    require_builtin_store(source.scenario, run)
-    target = Path(out) if out else _choose_shrunk_scenario_path(source.scenario_path)
+        raise UsageError(f"{args.run} did not fail: name a run that ended as a violation")
+    require_builtin_store(source.scenario, args.run)
+    target = Path(args.out) if args.out else _choose_shrunk_scenario_path(source.scenario_path)
     if not target.absolute().parent.is_dir():
         raise UsageError(f"--out {target}: there is no folder {target.absolute().parent}")
     if target.is_dir():
@@ -108,7 +69,7 @@ def shrink_failing_run(
     target.write_bytes(encode_scenario(result.scenario))
     if source.run_folder:
         record_experiment_from_shrinking(source.run_folder, result)
-    if json:
+    if args.json:
         print_json(_shrink_result_to_json(result, target))
     else:
         _print_shrink_result(result, target)

@@ -8,35 +8,10 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
+from splitbrain.harness.adapters.client_program.templates import CLIENT_TEMPLATES
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
 TEMPLATES_FOLDER = ADAPTERS_FOLDER / "skeleton" / "clients"
-
-
-class ClientTemplate(msgspec.Struct, frozen=True):
-    """The template of a client program for a small HTTP service. It needs only its language's standard library."""
-
-    files: tuple[str, ...]
-    """The files of the template. The first one has the operations, which the user adapts."""
-    command: tuple[str, ...]
-    make: tuple[str, ...] = ()
-
-
-CLIENT_TEMPLATES = {
-    "go": ClientTemplate(("main.go", "go.mod"), ("./client",), ("go", "build", "-buildvcs=false", "-o", "client")),
-    "rust": ClientTemplate(
-        ("src/main.rs", "src/json.rs", "Cargo.toml"),
-        ("target/debug/client",),
-        ("cargo", "build", "--target-dir", "target"),
-    ),
-    "java": ClientTemplate(
-        ("Client.java", "Json.java"),
-        # Each client is a JVM of its own. These options make it small and quick to start.
-        ("java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", "classes", "Client"),
-        ("javac", "-d", "classes", "Client.java", "Json.java"),
-    ),
-    "node": ClientTemplate(("client.mjs",), ("node", "client.mjs")),
-}
 
 
 class WrittenClient(msgspec.Struct, frozen=True):

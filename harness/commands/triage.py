@@ -7,10 +7,8 @@ import shlex
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
-import typer
 from msgspec.structs import replace
 from rich.markup import escape
 
@@ -46,10 +44,9 @@ from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.campaigns.rates import Sample, describe_counts, describe_strays
 from splitbrain.harness.campaigns.samples import read_samples
 from splitbrain.harness.campaigns.sightings import GroupStatus
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.night_output import print_absent_failures, print_broken_builds
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
     make_stdout_console,
     print_json,
     print_lines_with_label,
@@ -70,39 +67,9 @@ from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count, join_with_and
 
-HELP = """List the failures of a campaign, and mark them as known or fixed.
 
-The marks are written to known.toml next to the campaign's file, or to the working directory if that folder no longer
-exists. You can edit this file, and should commit it. A known failure does not make a campaign fail. A failure that was
-marked as fixed makes a campaign fail if it comes back.
-
-A mark covers only its conditions: the settings that you fixed, and what runs have shown the failure to need. Marking
-again narrows it when there is new evidence, and widens it if the failure has appeared outside it. A known failure that
-becomes several times as frequent fails the campaign, until you give its id to --known.
-
-Examples:
-  splitbrain triage
-  splitbrain triage nightly --known 52b768,5cd43d --note "issue 12"
-  splitbrain triage nightly --fixed 52b768
-  splitbrain triage nightly --known all
-"""
-
-
-def list_or_mark_campaign_failures(
-    campaign: Annotated[
-        str, typer.Argument(metavar="CAMPAIGN", help="The name or folder of a campaign. Default: the latest one.")
-    ] = "",
-    known_: Annotated[
-        str | None, typer.Option("--known", metavar="ID,...|all", help="Mark these failures as known.")
-    ] = None,
-    fixed: Annotated[str | None, typer.Option(metavar="ID,...|all", help="Mark these failures as fixed.")] = None,
-    note: Annotated[
-        str, typer.Option(help="With --known or --fixed: a note for the file, such as the URL of an issue.")
-    ] = "",
-    results: ResultsOption = "results",
-    json: JsonOption = False,
-) -> None:
-    folder = find_campaign_folder(Path(results), campaign)
+def list_or_mark_campaign_failures(args: TriageArgs) -> None:
+    folder = find_campaign_folder(Path(args.results), args.campaign)
     summary = _read_summary_of_ended_campaign(folder)
     outline = _read_outline_or_fail(folder)
     known_file = Path(outline.known_failures_file)
@@ -114,10 +81,10 @@ def list_or_mark_campaign_failures(
     tonight = read_observations(folder)
     nights = [*read_earlier_observations(folder, outline.campaign), *tonight]
     targets = [each.target for each in tonight]
-    marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, note, targets)
-    if note and known_ is None and fixed is None:
+    marker = Marker(add_current_signatures(read_known_failures(known_file), renamed), nights, args.note, targets)
+    if args.note and args.known_ is None and args.fixed is None:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
-    _mark_groups(marker, summary.groups, read_earlier_nights(folder, outline.campaign), known_, fixed)
+    _mark_groups(marker, summary.groups, read_earlier_nights(folder, outline.campaign), args.known_, args.fixed)
     samples = read_samples(folder)
     marker.learn_rates(samples)
     if marker.has_changes:
@@ -134,7 +101,7 @@ def list_or_mark_campaign_failures(
     if marker.has_changes or any(_is_outdated(page, known_file) for page in pages):
         _update_pages(folder, outline.campaign, lives, known)
     mark_lines = list(_describe_marks(marker, nights))
-    if json:
+    if args.json:
         lists = {
             "excused_crashes": summary.excused_crashes,
             "new_symptoms": summary.new_symptoms,

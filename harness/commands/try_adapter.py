@@ -2,75 +2,51 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
 import typer
 from msgspec.structs import replace
 from rich.markup import escape
 
-from splitbrain.harness.adapter_check.conformance import DEFAULT_NODE_COUNT, AdapterCheckResult
+from splitbrain.harness.adapter_check.conformance import AdapterCheckResult
 from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
 from splitbrain.harness.adapter_check.server_probe import fit_adapter_to_server
 from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.run_options import NodesOption, SetOption, list_options_given_on_command_line
-from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
+from splitbrain.harness.commands.declarations.try_adapter import TryArgs
+from splitbrain.harness.commands.given_options import list_options_given_on_command_line
+from splitbrain.harness.commands.terminal_output import make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.node_counts import (
     parse_node_count_per_role,
     parse_node_counts,
     validate_node_counts_against_roles,
 )
 from splitbrain.harness.config.plan_validation import validate_node_count
+from splitbrain.harness.defaults import DEFAULT_ADAPTER_CHECK_NODES
 from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.util.errors import require_known_name
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
 
-HELP = """Check that an adapter would not blame a correct store.
-
-The command starts a cluster, drops responses, partitions clients and nodes, and kills all nodes. It then compares what
-the adapter reported with what really happened. It also sends an operator's requests, and lists the methods that it
-could not call. `run --system` makes the check, without those requests, before the first run with a new version of an
-adapter.
-
-`wrong` marks a result that only a bug in the adapter can explain. If its own check finds one, `run` rejects the
-adapter, unless you pass --skip-adapter-check. `unclear` marks a result that a broken store could explain too, or a
-check that could not finish. `run` then continues, and tests the store.
-
-Exit status: 0 the adapter may be right, 2 usage error, 4 the adapter is wrong or the nodes did not start.
-
-Examples:
-  splitbrain try my_store.py
-  splitbrain try my_store.py --nodes 6
-  splitbrain try my_store.py:OtherClass --cluster docker --json
-"""
-
 EXIT_ADAPTER_WRONG = 4
 NODE_COUNT_HINT = "the check ended early. If the store needs a different number of nodes, pass --nodes"
 
 
-def check_adapter_conformance(
-    context: typer.Context,
-    system: Annotated[
-        str, typer.Argument(metavar="ADAPTER", help="The file of your adapter, or a name from `list systems`.")
-    ],
-    build: Annotated[str, typer.Option(help="The version of the store to start, as in `run --build`.")] = "",
-    options: SetOption = [],  # noqa: B006
-    cluster: Annotated[str, typer.Option(help="Where the nodes run: local or docker.")] = "local",
-    nodes: NodesOption = str(DEFAULT_NODE_COUNT),
-    json: JsonOption = False,
-) -> None:
-    node_counts = parse_node_counts(nodes if "nodes" in list_options_given_on_command_line(context) else None)
-    node_count = node_counts.total_or(DEFAULT_NODE_COUNT)
+def check_adapter_conformance(args: TryArgs) -> None:
+    node_counts = parse_node_counts(args.nodes if "nodes" in list_options_given_on_command_line(args.context) else None)
+    node_count = node_counts.total_or(DEFAULT_ADAPTER_CHECK_NODES)
     validate_node_count(node_count)
     log_message = make_progress_reporter().print_message
-    require_known_name("cluster", cluster, CLUSTER_OPENERS)
-    settings = {"cluster": cluster, "seed": 1, "node_count": node_count}
+    require_known_name("cluster", args.cluster, CLUSTER_OPENERS)
+    settings = {"cluster": args.cluster, "seed": 1, "node_count": node_count}
     adapter = find_and_set_up_adapter(
-        system, build, settings, log_message, tuple(options), role_counts=parse_node_count_per_role(node_counts.by_role)
+        args.system,
+        args.build,
+        settings,
+        log_message,
+        tuple(args.options),
+        role_counts=parse_node_count_per_role(node_counts.by_role),
     )
     validate_node_counts_against_roles(node_counts, adapter.capabilities.roles)
-    open_cluster = choose_cluster_start_function(cluster, adapter)
+    open_cluster = choose_cluster_start_function(args.cluster, adapter)
     # Roles and Compose files say how many nodes there are, so only without them is the number a guess.
     is_node_count_guessed = not adapter.capabilities.roles
     try:
@@ -82,7 +58,7 @@ def check_adapter_conformance(
         raise
     if is_node_count_guessed and not result.is_complete and (result.findings or result.warnings):
         log_message(NODE_COUNT_HINT)
-    if json:
+    if args.json:
         print_json({"right": result.has_passed, "system": adapter.describe_system(), "trial": result})
     else:
         _print_adapter_check_details(result)

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from splitbrain.harness.commands.declarations.visualise import VisualiseArgs
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    ResultsOption,
-    RunArgument,
     print_json,
     print_notice,
     print_plain,
@@ -18,23 +16,9 @@ from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
-HELP = """Write a page that plays a run step by step, forward and back.
 
-Each step shows the state of the nodes, the messages that they sent, and one sentence of explanation: how a leader was
-elected, what happened to a log entry, or where a rule was broken. The page of a violation opens at the step that broke
-the rule.
-
-Examples:
-  splitbrain visualise
-  splitbrain visualise latest-violation
-  splitbrain visualise results/sample
-"""
-
-
-def write_run_visualisation(
-    run: RunArgument = "latest", out: ResultsOption = "results", json: JsonOption = False
-) -> None:
-    folder = find_run_folder(Path(out), run)
+def write_run_visualisation(args: VisualiseArgs) -> None:
+    folder = find_run_folder(Path(args.out), args.run)
     page = folder / VISUALISER_FILE
     if page.is_file() and not any(folder.glob("nodes/*/*")):
         # Keep the existing animation page. It was generated from the nodes' files, which have since been deleted, so a
@@ -45,7 +29,7 @@ def write_run_visualisation(
             page = write_run_animation_page(folder)
         except JSON_DECODE_ERRORS as error:
             raise UsageError(f"{folder / 'run.json'} is damaged, so nothing can be played: {error}") from error
-    if json:
+    if args.json:
         print_json({"run": str(folder), "page": str(page)})
     else:
         print_plain(str(page))

@@ -19,9 +19,9 @@ import msgspec
 from msgspec.structs import asdict
 
 from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.config.node_counts import NodeCounts
 from splitbrain.harness.config.spec import RunSpec
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 from splitbrain.workloads.catalog import WORKLOADS

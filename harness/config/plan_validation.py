@@ -10,7 +10,7 @@ import msgspec
 from splitbrain.harness.adapters.builtin.builds import validate_build_for_simulator
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 from splitbrain.harness.adapters.builtin.ordered_requests import UNSUPPORTED_KINDS
-from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
+from splitbrain.harness.adapters.catalog import find_adapter
 from splitbrain.harness.adapters.declarations.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault, reject_bare_move
@@ -25,9 +25,9 @@ from splitbrain.harness.config.spec import (
     FOLDER_NAME_PATTERN,
     MAX_CONCURRENCY,
     MAX_SEEDS,
-    MIN_RUN_SECONDS,
     parse_cluster_type,
 )
+from splitbrain.harness.defaults import BUILTIN, MIN_RUN_SECONDS, SCHEDULE_VERSION
 from splitbrain.harness.faults.admin.version import VERSION
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
@@ -40,7 +40,7 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.crashes.crash import CRASH
-from splitbrain.harness.faults.fault_type import NEEDS_REAL_NODES, NOT_SIMULATED, SCHEDULE_VERSION
+from splitbrain.harness.faults.fault_type import NEEDS_REAL_NODES, NOT_SIMULATED
 from splitbrain.harness.faults.network.request import REQUEST
 from splitbrain.harness.faults.scheduling.aims import (
     SIDE_SEPARATOR,

@@ -1,4 +1,4 @@
-"""Defines the spec of a run, which says what the user asked for, and the defaults of its settings."""
+"""Defines the spec of a run, which says what the user asked for."""
 
 from __future__ import annotations
 
@@ -8,15 +8,27 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import BUILTIN, DEFAULT_BUILD
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file, workload_source_file
+from splitbrain.harness.defaults import (
+    BUILTIN,
+    DEFAULT_BUILD,
+    DEFAULT_CLUSTER,
+    DEFAULT_CONCURRENCY,
+    DEFAULT_FAULTS,
+    DEFAULT_NODES,
+    DEFAULT_RATE,
+    DEFAULT_RESULTS_FOLDER,
+    DEFAULT_RUNS_FOLDER,
+    DEFAULT_SECONDS,
+    DEFAULT_WORKLOADS,
+    SCHEDULE_VERSION,
+)
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     SCHEDULABLE_TYPES,
     list_all_fault_variants,
 )
-from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
 
@@ -39,7 +51,6 @@ FAULT_NAMES_BY_KIND = {
     if kind not in FAULT_TYPES[owning_type].long_name_kinds
 }
 
-MIN_RUN_SECONDS = 10.0
 MAX_CONCURRENCY = 500
 # The maximum number of seeds in a range. Python's `len()` overflows on any longer range.
 MAX_SEEDS = 2**63 - 1
@@ -60,16 +71,16 @@ FIELDS_SET_BY_ROLES = ("nodes", "rate", "concurrency")
 class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """What the user asked for, by options or in a campaign's file. It is known before the adapter is loaded."""
 
-    cluster: str = "local"
-    nodes: int = 5
-    workloads: tuple[str, ...] = ("register", "append")
-    faults: tuple[str, ...] = ("partition", "kill")
+    cluster: str = DEFAULT_CLUSTER
+    nodes: int = DEFAULT_NODES
+    workloads: tuple[str, ...] = DEFAULT_WORKLOADS
+    faults: tuple[str, ...] = DEFAULT_FAULTS
     # The duration of the run, from the first operation until all faults are healed. In the simulator, this is simulated
     # time.
-    seconds: float = 30.0
+    seconds: float = DEFAULT_SECONDS
     # The operations per second of an open-loop load. With 0, each client sends as fast as it gets responses.
-    rate: float = 600.0
-    concurrency: int = 40
+    rate: float = DEFAULT_RATE
+    concurrency: int = DEFAULT_CONCURRENCY
     seed: int = 1
     build: str = DEFAULT_BUILD
     # The adapter settings that the user has changed, each as NAME=VALUE. Stored ones have references for secrets.
@@ -77,10 +88,10 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # A second build of the store. The `version` fault upgrades or downgrades nodes to this build.
     other_build: str = ""
     # The store under test: a name from `harness/adapters/catalog.py`, or the path of an adapter.
-    system: str = "splitbrain"
-    out: str = "results"
+    system: str = BUILTIN
+    out: str = DEFAULT_RESULTS_FOLDER
     # The subfolder of `out` in which the run is saved. A campaign sets this to its own folder.
-    name: str = "runs"
+    name: str = DEFAULT_RUNS_FOLDER
     # How long the healed cluster may take to elect a leader and to respond.
     recovery_seconds: float = 20.0
     # The time limit for checking the history. A run that lasts longer than this uses its own duration as the limit.

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from splitbrain.checker.terminal_escaping import escape_control_characters
-from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.config.load_variation import list_enabled_requests
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
+from splitbrain.harness.defaults import DEFAULT_BUILD
 from splitbrain.harness.diagnosis.conditions import describe_requests
 from splitbrain.harness.diagnosis.findings import Finding, find_primary_violation
 from splitbrain.harness.diagnosis.signatures import compute_finding_signature

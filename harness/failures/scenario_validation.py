@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 from splitbrain.harness.adapters.builtin.builds import is_valid_build_option_value
 from splitbrain.harness.adapters.builtin.operation_http_requests import TRANSACTION_STEPS
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.clients.results import ACCOUNTS
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.custom_fault_names import may_be_custom_fault
@@ -29,6 +28,7 @@ from splitbrain.harness.config.spec import (
     MAX_CONCURRENCY,
     register_user_workloads,
 )
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.disk.damage_targets import ANY_FILE
 from splitbrain.harness.disk.file_damage import DamageKind
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY

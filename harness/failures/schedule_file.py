@@ -9,14 +9,15 @@ from typing import Annotated, Any
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.declarations.varied_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.named_faults import build_fault_from_name
 from splitbrain.harness.config.node_counts import MAX_NODES, parse_node_count_per_role
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.spec import MIN_RUN_SECONDS, parse_cluster_type
+from splitbrain.harness.config.spec import parse_cluster_type
 from splitbrain.harness.config.store_defaults import apply_adapter_node_roles_to_plan
+from splitbrain.harness.defaults import BUILTIN, MIN_RUN_SECONDS
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import read_run_to_replay
 from splitbrain.harness.failures.scenario_validation import DAY_SECONDS, validate_scenario

@@ -41,8 +41,6 @@ is impossible on real nodes, returns (None, reason).
 """
 
 
-SCHEDULE_VERSION = 2  # of the faults that a seed gives for `--faults NAMES`; see `scheduling/schedule.py`
-
 VARIANT_PARAMETER = "card"
 """The key in `Fault.parameters` that holds the part of the fault's name after the type: `db:one` for `kill:db:one`.
 

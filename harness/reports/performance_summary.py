@@ -7,8 +7,8 @@ import math
 import msgspec
 import pandas as pd
 
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.raft.consensus_properties import ELECTION_TIMEOUT_SECONDS
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.tables import (
     LATENCY_QUANTILES,

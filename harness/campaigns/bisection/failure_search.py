@@ -39,15 +39,10 @@ from splitbrain.harness.campaigns.bisection.reproducer_choice import (
     rank_reproducers,
 )
 from splitbrain.harness.campaigns.bisection.reproducers import ObservedRun, Reproducer
-from splitbrain.harness.campaigns.bisection.search import (
-    BAD_BASE_REASON,
-    DEFAULT_ERROR,
-    MAX_UNSTARTED_RUNS,
-    Probabilities,
-    Search,
-)
+from splitbrain.harness.campaigns.bisection.search import BAD_BASE_REASON, MAX_UNSTARTED_RUNS, Probabilities, Search
 from splitbrain.harness.campaigns.bisection.trials import add_trial, explain_unjudged, make_trial
 from splitbrain.harness.campaigns.bisection.twins import separate_twins
+from splitbrain.harness.defaults import DEFAULT_BISECTION_ERROR
 from splitbrain.harness.diagnosis.anomalies import get_anomaly_type
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.runner.classification import classify_run
@@ -59,7 +54,7 @@ MAX_BATCHES_TO_COMPARE_ENDS = 12  # on each end
 
 
 class FailureSearchSpec(NamedTuple):
-    error: float = DEFAULT_ERROR
+    error: float = DEFAULT_BISECTION_ERROR
     older_prior: float | None = None  # By default, the good end is as suspect as any other commit.
     culprits: frozenset[str] = frozenset()  # the commits of other failures
     usual_rate: float = 0.0  # see `FailureModel`

@@ -23,7 +23,7 @@ from splitbrain.harness.campaigns.bisection.record import (
     StoredReproducer,
 )
 from splitbrain.harness.campaigns.bisection.reproducers import REPLAY
-from splitbrain.harness.campaigns.bisection.search import DEFAULT_ERROR, Search, describe_doubt
+from splitbrain.harness.campaigns.bisection.search import Search, describe_doubt
 from splitbrain.harness.campaigns.bisection.slowdown_runner import SlowdownRunner, make_comparison_plan
 from splitbrain.harness.campaigns.bisection.slowdown_search import SlowdownSearch
 from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
@@ -35,6 +35,7 @@ from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
+from splitbrain.harness.defaults import DEFAULT_BISECTION_ERROR
 from splitbrain.harness.failures.replay_scenario_loader import load_run_or_scenario_to_replay
 from splitbrain.harness.failures.scenario_paths import encode_portable_scenario
 from splitbrain.harness.run_dir import relative_to_cwd
@@ -84,7 +85,7 @@ class NightSearch:
             self._search_failure(has_time_for, max_jobs, culprits, progress)
             return
         limits = parse_performance_limits(bisection.limit)
-        search = SlowdownSearch(bisection.commits, limits, DEFAULT_ERROR, bisection.runs, bisection.search)
+        search = SlowdownSearch(bisection.commits, limits, DEFAULT_BISECTION_ERROR, bisection.runs, bisection.search)
         plan = replace(make_comparison_plan(self._cell.plan), out=str(self._folder / BISECTIONS_FOLDER))
         runner = SlowdownRunner(search, plan, progress, keeps_passes=False)
         self._run_search(search, runner, has_time_for, MAX_BATCHES, progress)

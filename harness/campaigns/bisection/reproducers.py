@@ -29,7 +29,8 @@ from splitbrain.harness.analysis.pass_criteria import (
 )
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.spec import CHAOS, MIN_RUN_SECONDS
+from splitbrain.harness.config.spec import CHAOS
+from splitbrain.harness.defaults import MIN_RUN_SECONDS
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import REPLAYS_FOLDER, prepare_real_replay, replay_with_varied_timing

@@ -43,7 +43,6 @@ from splitbrain.harness.util.text import format_count
 
 Probabilities = NDArray[np.float64]
 
-DEFAULT_ERROR = 0.01
 # A commit is skipped after so many runs that could not start, for each one that could. A busy machine may spoil one.
 MAX_UNSTARTED_RUNS = 2
 MIN_PROBABILITY_OF_BAD_BASE = 0.9

@@ -25,7 +25,8 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
 )
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.spec import COMPARISON_SIDES, MIN_RUN_SECONDS
+from splitbrain.harness.config.spec import COMPARISON_SIDES
+from splitbrain.harness.defaults import MIN_RUN_SECONDS
 from splitbrain.harness.diagnosis.failure import identify
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError

@@ -21,7 +21,7 @@ from splitbrain.harness.campaigns.bisection.record import CommitEvidence, Search
 from splitbrain.harness.campaigns.bisection.search import MAX_UNSTARTED_RUNS, Probabilities, Search
 from splitbrain.harness.campaigns.bisection.slowdown_model import compute_slowdown_probabilities
 from splitbrain.harness.campaigns.compare.comparison_result import MIN_REAL_CLUSTER_SPREAD
-from splitbrain.harness.campaigns.compare.metrics import METRICS
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
 from splitbrain.harness.util.text import format_count
 
 OPENING_PAIRS = 3

@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
 from splitbrain.harness.adapters.builtin.builds import NODE_FOLDERS
-from splitbrain.harness.adapters.catalog import BUILTIN, find_store_repository
+from splitbrain.harness.adapters.catalog import find_store_repository
 from splitbrain.harness.adapters.preparation.git_builds import WHOLE_FOLDER, Repository
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence
 from splitbrain.harness.campaigns.bisection.renames import is_renamed_by
 from splitbrain.harness.campaigns.history.commits import MAX_STORED_COMMITS, Commit, CommitRange
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.util.progress import ProgressReporter
 

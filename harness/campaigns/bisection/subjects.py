@@ -25,7 +25,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.bisection.conclusion import BisectionState
 from splitbrain.harness.campaigns.bisection.good_end import BuildRuns, find_good_end
 from splitbrain.harness.campaigns.bisection.record import (
@@ -41,7 +40,7 @@ from splitbrain.harness.campaigns.bisection.store_history import StoreHistory
 from splitbrain.harness.campaigns.bisection.stored_search import make_target
 from splitbrain.harness.campaigns.commit_log import CommitLog, name_revision
 from splitbrain.harness.campaigns.compare.comparison_result import LimitStatus, check_ratio_against_limit
-from splitbrain.harness.campaigns.compare.metrics import METRICS
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.campaigns.failure_groups import list_earlier_campaign_folders
 from splitbrain.harness.campaigns.history.nights import MAX_EARLIER_NIGHTS, read_earlier_nights
@@ -54,6 +53,7 @@ from splitbrain.harness.campaigns.samples import list_risen_cells
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target
 from splitbrain.harness.campaigns.tallies import CampaignResults, FailureBucket, RunId
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.defaults import DEFAULT_BUILD
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.marks import KnownFailure
 from splitbrain.harness.util.errors import UsageError

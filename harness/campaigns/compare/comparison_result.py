@@ -12,7 +12,8 @@ from enum import StrEnum
 import msgspec
 
 from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_paired_ratio
-from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRIC_KEYS, METRICS, ComparisonMetric
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.violations import BuildFailures, FailureCount
 from splitbrain.harness.diagnosis.failure import Failure
 from splitbrain.harness.diagnosis.findings import Finding
@@ -20,7 +21,6 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
 
-METRIC_KEYS = [metric.key for metric in METRICS]
 # The main metric of a comparison: the median latency. Runs are added until it has been measured precisely enough.
 PRIMARY_METRIC = "p50"
 # The minimum number of runs per build. With fewer runs, the measurements could look consistent by chance.

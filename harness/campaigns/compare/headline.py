@@ -17,7 +17,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     is_vague,
 )
 from splitbrain.harness.campaigns.compare.confidence_intervals import Ratio
-from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS, ComparisonMetric
 
 STEADY_SPEED_KEYS = ("throughput", "reads", "updates", "p50")  # The tails are too noisy to raise a suspicion.
 SPEED_KEYS = (*STEADY_SPEED_KEYS, "p90", "p99")

@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 
 from splitbrain.harness.analysis.review.slowdowns import measure_wait_ns
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.event_kinds import EventKind
@@ -17,7 +18,6 @@ from splitbrain.harness.record.client_errors import CAS_REJECTIONS
 from splitbrain.harness.runner.run_log_file import read_run_log
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.stats import Estimate
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION
 from splitbrain.workloads.generator import READS
@@ -26,40 +26,6 @@ KIBIBYTE = 1024
 # The length of the warm-up at the start of a run. Its operations are not measured, because caches are still cold and
 # connections are still being opened.
 WARM_UP_NS = SECOND / 2
-
-
-class ComparisonMetric(msgspec.Struct, frozen=True):
-    """Describes a metric. Its `key` identifies it in the option `--limit` and in `RunMetrics`."""
-
-    key: str
-    name: str
-    unit: str
-    more_is_better: bool = False
-
-    def convert_to_loss(self, ratio: Estimate) -> Estimate:
-        """Returns how much worse B is than A, as limits count it: 0.25 for a throughput of four fifths."""
-        value, low, high = (
-            (1 / each if self.more_is_better else each) - 1 if each else None
-            for each in (ratio.value, ratio.low, ratio.high)
-        )
-        return Estimate(value, high, low) if self.more_is_better else Estimate(value, low, high)
-
-    def convert_to_ratio(self, loss: float) -> float:
-        return 1 / (1 + loss) if self.more_is_better else 1 + loss
-
-
-METRICS = (
-    ComparisonMetric("availability", "availability", "share of operations answered", more_is_better=True),
-    ComparisonMetric("throughput", "answered per second", "1/s", more_is_better=True),
-    ComparisonMetric("reads", "latency of reads, median", "ms"),
-    ComparisonMetric("updates", "latency of updates, median", "ms"),
-    ComparisonMetric("p50", "latency p50", "ms"),
-    ComparisonMetric("p90", "latency p90", "ms"),
-    ComparisonMetric("p99", "latency p99", "ms"),
-    ComparisonMetric("cpu", "processor time per operation", "ms"),
-    ComparisonMetric("written", "written to disk per operation", "KiB"),
-    ComparisonMetric("failover", "failover time, median", "s"),
-)
 
 
 class RunMetrics(msgspec.Struct, frozen=True):

@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     format_comparison_table,
     is_vague,
 )
-from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS, ComparisonMetric
 from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
 from splitbrain.harness.util.stats import Estimate
 

@@ -23,19 +23,14 @@ import msgspec
 import pandas as pd
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import (
-    BUILTIN,
-    DEFAULT_BUILD,
-    find_and_set_up_adapter,
-    inspect_code_under_test,
-)
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, inspect_code_under_test
 from splitbrain.harness.campaigns.compare.comparison_result import (
-    METRIC_KEYS,
     Comparison,
     NewFailureFinder,
     PairedRuns,
     is_comparison_decided,
 )
+from splitbrain.harness.campaigns.compare.metric_catalog import METRIC_KEYS
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
 from splitbrain.harness.campaigns.compare.page import render_comparison_markdown, render_comparison_page
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
@@ -48,6 +43,7 @@ from splitbrain.harness.config.open_file_limit import ensure_open_file_limit_suf
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_spec
 from splitbrain.harness.config.spec import CHAOS, COMPARISON_SIDES, COMPARISON_TURNS_MS, MAX_COMPARISON_BASELINE_SECONDS
+from splitbrain.harness.defaults import BUILTIN, DEFAULT_BUILD
 from splitbrain.harness.diagnosis.marks import KnownFailure, list_alias_namings
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError

@@ -45,7 +45,8 @@ from splitbrain.harness.campaigns.compare.headline import (
     find_open_bounds,
     has_lost_speed,
 )
-from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS, ComparisonMetric
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.violations import (
     BLAME_LEVEL,
     Excess,

@@ -10,9 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity, identify_builtin_store
-from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
-from splitbrain.harness.campaigns.compare.metrics import METRICS
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.history.records import (
     CombinationRuns,
@@ -27,6 +26,7 @@ from splitbrain.harness.campaigns.progress_journal import CampaignMetadata
 from splitbrain.harness.campaigns.sightings import Target
 from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.stats import Estimate
 

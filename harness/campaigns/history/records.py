@@ -13,10 +13,10 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.adapters.catalog import DEFAULT_BUILD
 from splitbrain.harness.campaigns.history.commits import CommitRange
 from splitbrain.harness.campaigns.matrix import Cell, Combination, Recheck
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.defaults import DEFAULT_BUILD
 from splitbrain.harness.diagnosis.conditions import ConditionSet, omit_secret_settings
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.gaps import Gap

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from splitbrain.harness.adapters.build_identity import BuildIdentity
-from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS, ComparisonMetric
 from splitbrain.harness.campaigns.compare.paired_runs import parse_performance_limits
 from splitbrain.harness.campaigns.failure_groups import CampaignSummary
 from splitbrain.harness.campaigns.history.lives import Life

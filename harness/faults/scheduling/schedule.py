@@ -30,12 +30,13 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime
+from splitbrain.harness.defaults import SCHEDULE_VERSION
 from splitbrain.harness.faults.catalog import (
     NODE_KILLING_TYPES,
     SCHEDULABLE_TYPES,
     parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.fault_type import SCHEDULE_VERSION, SchedulePolicy, shuffled_copy
+from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
 from splitbrain.harness.faults.scheduling.aimed_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.faults.scheduling.openings import BACK_TO_BACK_VARIANTS, vary_first_round
 from splitbrain.harness.faults.scheduling.roles import generate_round_robin_fault_schedule

@@ -14,7 +14,8 @@ from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.compare import paired_runs as compare_module
-from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.paired_runs import compare_builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.nights import read_night

@@ -11,6 +11,7 @@ from splitbrain.harness.campaigns.mark_typos import find_typos_by_runs, find_typ
 from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.campaigns.regressions import save_failure_as_regression_test
 from splitbrain.harness.campaigns.sightings import Target
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
@@ -52,7 +53,7 @@ def run_night(folder, *findings):
 
 
 def triage(folder, **options):
-    list_or_mark_campaign_failures("nightly", results=str(folder / "results"), **options)
+    list_or_mark_campaign_failures(TriageArgs("nightly", results=str(folder / "results"), **options))
     return read_known_failures(folder / "known.toml")
 
 

@@ -11,6 +11,7 @@ import pytest
 from splitbrain.harness.campaigns.config import Retention
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.retention import delete_expired_runs
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -35,7 +36,7 @@ def list_links(text):
 
 def test_page_follows_its_failure_through_nights_and_marks(tmp_path):
     def mark(**marks):
-        list_or_mark_campaign_failures(results=str(tmp_path / "results"), **marks)
+        list_or_mark_campaign_failures(TriageArgs(results=str(tmp_path / "results"), **marks))
 
     titles = []
     for step in (
@@ -54,10 +55,10 @@ def test_page_follows_its_failure_through_nights_and_marks(tmp_path):
 
 def test_triage_renews_the_page_after_the_marks_were_edited(tmp_path):
     play_night(tmp_path, COMMIT_A, 3)
-    list_or_mark_campaign_failures(results=str(tmp_path / "results"), known_="all")
+    list_or_mark_campaign_failures(TriageArgs(results=str(tmp_path / "results"), known_="all"))
     (tmp_path / "known.toml").write_text("")
     os.utime(find_page(tmp_path), (0, 0))
-    list_or_mark_campaign_failures(results=str(tmp_path / "results"))
+    list_or_mark_campaign_failures(TriageArgs(results=str(tmp_path / "results")))
     assert read_title(tmp_path) == "New"
 
 
@@ -66,8 +67,8 @@ def test_triage_says_in_which_night_to_mark_a_failure_that_tonight_lacked(tmp_pa
     play_night(tmp_path, COMMIT_B)
     results, failure_id = str(tmp_path / "results"), find_page(tmp_path).stem
     with pytest.raises(UsageError, match=f"triage {first.folder.name} --known {failure_id}"):
-        list_or_mark_campaign_failures(results=results, known_=failure_id)
-    list_or_mark_campaign_failures(first.folder.name, results=results, known_=failure_id)
+        list_or_mark_campaign_failures(TriageArgs(results=results, known_=failure_id))
+    list_or_mark_campaign_failures(TriageArgs(first.folder.name, results=results, known_=failure_id))
     assert "Marked as known" in find_page(tmp_path).read_text()
 
 

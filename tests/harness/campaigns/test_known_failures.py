@@ -12,6 +12,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.commands import triage
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -93,5 +94,5 @@ def test_campaign_and_triage_suggest_corrections_for_misspelled_signatures(
     assert len(warnings) == len(typos)
     for typo, correction in typos.items():
         assert any(repr(typo) in warning and f"mean {correction}?" in warning for warning in warnings)
-    triage.list_or_mark_campaign_failures("x", results=str(tmp_path))
+    triage.list_or_mark_campaign_failures(TriageArgs("x", results=str(tmp_path)))
     assert capsys.readouterr().err.count("did you mean") == len(typos)

@@ -21,6 +21,7 @@ from splitbrain.harness.campaigns.observations import TargetObservations
 from splitbrain.harness.campaigns.rates import split_setup
 from splitbrain.harness.campaigns.samples import _name_setup
 from splitbrain.harness.campaigns.sightings import GroupStatus, Target, TargetSighting
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
@@ -70,7 +71,7 @@ def run_night(folder: Path, *runs: Run, **fields) -> CampaignReport:
 
 
 def triage(folder: Path, **options) -> tuple[KnownFailure, ...]:
-    list_or_mark_campaign_failures("nightly", results=str(folder / "results"), **options)
+    list_or_mark_campaign_failures(TriageArgs("nightly", results=str(folder / "results"), **options))
     return read_known_failures(folder / "known.toml")
 
 

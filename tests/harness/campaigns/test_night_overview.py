@@ -20,6 +20,7 @@ from splitbrain.harness.campaigns.output.nights_page import render_nights_page
 from splitbrain.harness.campaigns.output.overview import build_night_overview
 from splitbrain.harness.campaigns.output.writer import write_campaign_outputs
 from splitbrain.harness.campaigns.tallies import CampaignResults
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.marks import KnownFailure
 from tests.support.harness.fake_campaign import (
@@ -94,7 +95,7 @@ def test_groups_are_shown_together_only_if_traced_to_one_commit(tmp_path, capsys
     assert "&lt;b&gt;bold" in page
     assert "<b>bold" not in (report.folder / "index.html").read_text() + (tmp_path / "results/nights.html").read_text()
     assert r"Use \<b>bold\</b> \| \*stars\*" in summary
-    list_or_mark_campaign_failures(results=str(tmp_path / "results"))
+    list_or_mark_campaign_failures(TriageArgs(results=str(tmp_path / "results")))
     for text in (page, summary, capsys.readouterr().out):
         assert "began with one commit" in text
 
@@ -327,7 +328,7 @@ def test_no_advice_marks_a_failure_as_fixed_while_its_twin_is_there(tmp_path):
     play_two_faults(tmp_path, COMMIT_A, kill=8)
     both = play_two_faults(tmp_path, COMMIT_B, kill=8, partition=8)
     assert " bisect " not in read_first_screen(both), "the example may be that of the older twin"
-    list_or_mark_campaign_failures(results=str(tmp_path / "results"), known_="all")
+    list_or_mark_campaign_failures(TriageArgs(results=str(tmp_path / "results"), known_="all"))
     lead = build_overview(play_two_faults(tmp_path, COMMIT_C, partition=8)).lead
     assert (lead.title.partition(":")[0], lead.steps) == ("Partly gone", [])
     assert "--fixed" in build_overview(play_two_faults(tmp_path, "d" * 40)).lead.steps[0].command

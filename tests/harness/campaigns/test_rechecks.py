@@ -20,6 +20,7 @@ from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.observations import collect_observations
 from splitbrain.harness.campaigns.samples import collect_samples
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.conditions import ConditionSet
@@ -174,7 +175,7 @@ def test_a_replay_that_stops_working_is_no_fix(play):
 
 def test_rechecks_count_in_no_usual_rate(play):
     red = play(COMMIT_A, first_run, every_other_run)
-    list_or_mark_campaign_failures(str(red.folder), known_="all")
+    list_or_mark_campaign_failures(TriageArgs(str(red.folder), known_="all"))
     night = play(COMMIT_B, first_run, lambda _: STALE_FOLLOWER_READ)
     assert (night.outcome, list_states(night), night.results.recheck_count) == ("pass", [State.KNOWN], 1)
     assert [sum(runs for _, runs in each.runs) for each in collect_samples(red.results)] == [8]

@@ -20,6 +20,7 @@ from splitbrain.harness.campaigns.history.lives import derive_lives
 from splitbrain.harness.campaigns.history.nights import read_night
 from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.campaigns.marking import Marker
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.diagnosis.failure import Failure, identify
@@ -58,7 +59,7 @@ def run_night(folder, findings, runs=40, *, avoiding=0, suspects=(), spared=0, t
 
 
 def mark(folder, ids="all"):
-    list_or_mark_campaign_failures("nightly", known_=ids, results=str(folder / "results"))
+    list_or_mark_campaign_failures(TriageArgs("nightly", known_=ids, results=str(folder / "results")))
     return read_known_failures(folder / "known.toml")[0]
 
 
@@ -410,7 +411,7 @@ def test_fix_leaves_only_the_mark_for_another_number_of_nodes(tmp_path, known_no
     run_night(tmp_path, [STALE], 2, nodes=known_nodes, faults=("kill",))
     entry = mark(tmp_path)
     group = run_night(tmp_path, [STALE], 2, nodes=3, faults=("kill",)).groups[0]
-    list_or_mark_campaign_failures("nightly", fixed=group.id, results=str(tmp_path / "results"))
+    list_or_mark_campaign_failures(TriageArgs("nightly", fixed=group.id, results=str(tmp_path / "results")))
     assert (entry in read_known_failures(tmp_path / "known.toml")) == (known_nodes == 1)
     reports = [run_night(tmp_path, [STALE], 2, nodes=count, faults=("kill",)) for count in (1, 3)]
     assert [report.groups[0].status for report in reports] == statuses

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.output.markdown import format_configuration_table_rows
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.fake_campaign import (
@@ -72,13 +73,13 @@ def test_workloads_that_an_adapter_never_chose_are_not_listed(run_night):
 @pytest.mark.parametrize("runs, missing", [(11, ["5", "6"]), (21, ["1"]), (22, [])])
 def test_regressions_that_were_cut_short_are_named(run_night, capsys, runs, missing):
     folder = run_night(1, runs=runs).folder
-    list_or_mark_campaign_failures(str(folder))
+    list_or_mark_campaign_failures(TriageArgs(str(folder)))
     assert re.findall(r"(\d+) of 10 runs of the regression", capsys.readouterr().out) == missing
     assert ("only some of" in (folder / "summary.md").read_text()) == bool(missing)
 
 
 def test_triage_names_the_combinations_without_a_run(run_night, capsys):
-    list_or_mark_campaign_failures(str(run_night(1, runs=1).folder))
+    list_or_mark_campaign_failures(TriageArgs(str(run_night(1, runs=1).folder)))
     headline, _, unrun = capsys.readouterr().out.partition("not run")
     assert "not everything ran" in " ".join(headline.split())
     assert "partition" in unrun
@@ -92,13 +93,13 @@ def test_known_failure_does_not_end_a_regression(tmp_path, capsys, runs, made, o
     runner = FakeRunner(lambda plan: {1: STALE_FOLLOWER_READ, 4: GENERIC_VIOLATION}.get(plan.seed))
     first = run_fake_campaign(tmp_path, runner, campaign)
     assert first.results.tallies[0].run_count == 1
-    list_or_mark_campaign_failures(str(first.folder), known_="all")
+    list_or_mark_campaign_failures(TriageArgs(str(first.folder), known_="all"))
 
     second = run_fake_campaign(tmp_path, runner, campaign, fresh=True)
     assert (second.results.tallies[0].run_count, second.outcome) == (made, outcome)
     assert (second.folder / "junit.xml").read_text().count("7 of 10 runs") == cut_short
     capsys.readouterr()
-    list_or_mark_campaign_failures(str(second.folder), json=True)
+    list_or_mark_campaign_failures(TriageArgs(str(second.folder), json=True))
     assert len(json.loads(capsys.readouterr().out)["not_run"]) == cut_short
 
 
@@ -106,7 +107,7 @@ def test_regression_counts_once_towards_stop_after(tmp_path):
     (tmp_path / "kept.toml").write_text('name = "kept"\n[[matrix]]\nseeds = "1..3"')
     campaign = Campaign("x", (Matrix(seeds="11..13"),), regressions="kept.toml", stop_after=2)
     runner = FakeRunner(lambda plan: STALE_FOLLOWER_READ if plan.seed < 10 else None)
-    list_or_mark_campaign_failures(str(run_fake_campaign(tmp_path, runner, campaign).folder), known_="all")
+    list_or_mark_campaign_failures(TriageArgs(str(run_fake_campaign(tmp_path, runner, campaign).folder), known_="all"))
     report = run_fake_campaign(tmp_path, runner, campaign, fresh=True)
     assert [tally.run_count for tally in report.results.tallies] == [3, 3]
 
@@ -118,7 +119,7 @@ def test_pass_says_that_known_failures_ended_it_early(tmp_path, key, seeds, runs
     campaign = Campaign("x", (matrix,), runs=runs, stop_after=2 if key == "stop_after" else 0)
     runner = FakeRunner(lambda _: STALE_FOLLOWER_READ)
     first = run_fake_campaign(tmp_path, runner, campaign)
-    list_or_mark_campaign_failures(str(first.folder), known_="all")
+    list_or_mark_campaign_failures(TriageArgs(str(first.folder), known_="all"))
 
     report = run_fake_campaign(tmp_path, runner, campaign, fresh=True)
     assert (report.results.run_count, report.outcome) == (2, "pass")

@@ -13,6 +13,7 @@ from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison
 from splitbrain.harness.campaigns.config import Campaign, Matrix, Retention
 from splitbrain.harness.campaigns.known_failures import read_known_failures
 from splitbrain.harness.campaigns.seed_search import SeedSearchResult
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.run_groups import summarize_groups
 from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
@@ -53,7 +54,7 @@ def run_night(folder, *findings_by_run, runs=20, matrix=None, faults_by_run=(), 
 
 
 def triage(folder, **options):
-    list_or_mark_campaign_failures("nightly", results=str(folder / "results"), **options)
+    list_or_mark_campaign_failures(TriageArgs("nightly", results=str(folder / "results"), **options))
     return read_known_failures(folder / "known.toml")
 
 

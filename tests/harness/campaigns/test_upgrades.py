@@ -7,6 +7,7 @@ import pytest
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.history.records import name_combinations
 from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.history import SearchHistory
@@ -217,9 +218,9 @@ def test_mark_of_a_planted_bug_covers_only_its_upgrade_and_can_be_withdrawn(tmp_
 
     upgrade = {"builds": (build,), "other_build": other_build}
     assert judge(**upgrade) == "new"
-    list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), known_="all")
+    list_or_mark_campaign_failures(TriageArgs("nightly", results=str(tmp_path / "results"), known_="all"))
     assert (judge(), judge(**upgrade)) == ("new", "known")
-    list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), fixed="all")
+    list_or_mark_campaign_failures(TriageArgs("nightly", results=str(tmp_path / "results"), fixed="all"))
     assert judge(**upgrade) == "back"
 
 

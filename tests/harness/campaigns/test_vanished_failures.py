@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import list_or_mark_campaign_failures
 from splitbrain.harness.diagnosis.conditions import ConditionSet
 from splitbrain.harness.util.errors import UsageError
@@ -12,7 +13,7 @@ from tests.support.harness.fake_campaign import STALE_FOLLOWER_READ, run_campaig
 
 
 def triage(folder, **options):
-    list_or_mark_campaign_failures("nightly", results=str(folder / "results"), **options)
+    list_or_mark_campaign_failures(TriageArgs("nightly", results=str(folder / "results"), **options))
 
 
 @pytest.mark.parametrize("is_marked, is_deleted", [(True, False), (True, True), (False, False)])

@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import BUILTIN, find_and_set_up_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent
 from splitbrain.harness.clusters import real_cluster
 from splitbrain.harness.containers.images import import_rootfs_as_image
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.event_kinds import EXIT_EVENTS
 from splitbrain.harness.nodes.crashes.exit_reader import read_crash
 from splitbrain.harness.runner.real_cluster_session import choose_cluster_start_function

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.bisection.result import summarize_search
 from splitbrain.harness.commands import bisect as command
+from splitbrain.harness.commands.declarations.bisect import BisectArgs
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_bisection import create_repository, run_git
@@ -90,7 +91,7 @@ def test_status_is_0_only_if_the_commit_is_found(monkeypatch, broken, answer, st
     monkeypatch.setattr(command, "_bisect_failure", lambda *_: summarize_search(search))
     monkeypatch.setattr(command, "list_options_given_on_command_line", lambda _: ())
     with pytest.raises(typer.Exit) as exit_info:
-        command.find_first_bad_commit(None, "good", "bad", run="latest")
+        command.find_first_bad_commit(BisectArgs(None, "good", "bad", run="latest"))
     assert exit_info.value.exit_code == status
 
 

@@ -16,7 +16,7 @@ import pytest
 from typer.main import get_command
 
 from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app
-from splitbrain.harness.config.spec import MIN_RUN_SECONDS
+from splitbrain.harness.defaults import MIN_RUN_SECONDS
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.bugs import BUGS
 from tests.support.harness.cli import RunCli

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.catalog import REQUIRED_PACKAGES
 from splitbrain.harness.commands import repeat
+from splitbrain.harness.commands.declarations.repeat import RepeatArgs
 from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_bug_report
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.anomalies import ANOMALY_TYPES
@@ -75,7 +76,7 @@ def test_claim_counts_as_not_tried_if_all_its_runs_are_inconclusive(
         lambda _: make_run_result(Plan(), next(remaining_outcomes), ["no fault took effect"]),
     )
     with pytest.raises(typer.Exit) as exit_info:
-        repeat.reproduce_published_report(str(tmp_path / "report.toml"), json=True)
+        repeat.reproduce_published_report(RepeatArgs(str(tmp_path / "report.toml"), json=True))
     (claim,) = json.loads(capsys.readouterr().out)["claims"]
     assert (claim["result"], claim["why"], exit_info.value.exit_code) == (result, "no fault took effect", status)
 
@@ -88,7 +89,7 @@ def test_violation_of_another_rule_is_reported_with_that_rule(
     result = replace(result, findings=[Finding("violation", "history", "value-replaced-twice")])
     monkeypatch.setattr(repeat, "_run_in_subprocess", lambda _: result)
     with pytest.raises(typer.Exit):
-        repeat.reproduce_published_report(str(tmp_path / "report.toml"), json=True)
+        repeat.reproduce_published_report(RepeatArgs(str(tmp_path / "report.toml"), json=True))
     claim, *_ = json.loads(capsys.readouterr().out)["claims"]
     assert (claim["result"], claim["why"]) == ("not seen", "value-replaced-twice: a lost update")
 
@@ -107,7 +108,7 @@ def test_ctrl_c_prints_the_results_of_the_finished_claims(
     finished_runs: list[list[str]] = []
     monkeypatch.setattr(repeat, "_run_in_subprocess", fake_run)
     with pytest.raises(KeyboardInterrupt):
-        repeat.reproduce_published_report(str(tmp_path / "report.toml"), json=True)
+        repeat.reproduce_published_report(RepeatArgs(str(tmp_path / "report.toml"), json=True))
     (claim,) = json.loads(capsys.readouterr().out)["claims"]
     assert (claim["result"], claim["runs"]) == ("not seen", 10)
 
@@ -210,7 +211,7 @@ def repeat_mariadb_report(
     monkeypatch.setattr(repeat, "_run_in_subprocess", fake_run)
     monkeypatch.setattr(repeat, "find_missing_programs", lambda _: {})
     with pytest.raises(typer.Exit):
-        repeat.reproduce_published_report("jepsen:mariadb-galera-12.1.2", options=settings, json=True)
+        repeat.reproduce_published_report(RepeatArgs("jepsen:mariadb-galera-12.1.2", options=settings, json=True))
     return json.loads(capsys.readouterr().out)["claims"]
 
 

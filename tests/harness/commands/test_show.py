@@ -5,6 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from splitbrain.harness.commands.declarations.show import ShowArgs
 from splitbrain.harness.commands.show import print_saved_run_summary
 from splitbrain.harness.faults.compound.records import SICKNESS_EVIDENCE, Sickness
 from tests.support.harness.run_file_edits import write_jsonl
@@ -22,6 +23,6 @@ def test_pause_under_a_sick_leader_is_shown_unless_it_is_an_outage(
         evidence = {SICKNESS_EVIDENCE: msgspec.to_builtins(sickness)}
         lines += [{**fault, "phase": "installed"}, {**fault, "phase": "step", "evidence": evidence}]
     write_jsonl(folder / "faults.jsonl", lines)
-    print_saved_run_summary(str(folder))
+    print_saved_run_summary(ShowArgs(str(folder)))
     pauses = [line for line in capsys.readouterr().out.splitlines() if "updates paused" in line]
     assert pauses == ["sick leader updates paused for 2.3 s while the disk of the leader n1 hung"]

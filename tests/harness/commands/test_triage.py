@@ -14,6 +14,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.campaigns.known_failures import read_known_failures, write_known_failures
 from splitbrain.harness.commands import triage
+from splitbrain.harness.commands.declarations.triage import TriageArgs
 from splitbrain.harness.commands.triage import find_campaign_folder
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.diagnosis.marks import KnownFailure, TriageStatus
@@ -30,8 +31,10 @@ from tests.support.harness.fake_campaign import (
 
 def test_marking_a_failure_again_keeps_its_note(tmp_path: Path) -> None:
     (group,) = summarize_failure_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
-    triage.list_or_mark_campaign_failures("nightly", results=tmp_path / "results", known_="all", note="issue 12")
-    triage.list_or_mark_campaign_failures("nightly", results=tmp_path / "results", fixed=group.id)
+    triage.list_or_mark_campaign_failures(
+        TriageArgs("nightly", results=tmp_path / "results", known_="all", note="issue 12")
+    )
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", results=tmp_path / "results", fixed=group.id))
     (entry,) = read_known_failures(tmp_path / "known.toml")
     assert (entry.status, entry.note) == (TriageStatus.FIXED, "issue 12")
 
@@ -44,9 +47,9 @@ def test_contradictory_or_incomplete_options_are_usage_errors(tmp_path: Path) ->
         ({"known_": ""}, f"names no failure: {group.id}"),
     ):
         with pytest.raises(UsageError, match=message):
-            triage.list_or_mark_campaign_failures("nightly", results=tmp_path / "results", **options)
+            triage.list_or_mark_campaign_failures(TriageArgs("nightly", results=tmp_path / "results", **options))
     with pytest.raises(UsageError, match="did you mean nightly"):
-        triage.list_or_mark_campaign_failures("nigthly", results=tmp_path / "results")
+        triage.list_or_mark_campaign_failures(TriageArgs("nigthly", results=tmp_path / "results"))
 
 
 def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
@@ -55,7 +58,7 @@ def test_note_is_shown_with_its_failure_and_not_treated_as_markup(
     entries = [make_old_mark("stale-read", note="[b]issue <12>"), KnownFailure("x", note="y")]
     write_known_failures(tmp_path / "known.toml", entries)
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
-    triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", results=str(tmp_path / "results")))
     assert "note: [b]issue <12>\n" in capsys.readouterr().out
     assert "(note: [b]issue \\<12>)" in (report.folder / "summary.md").read_text()
     assert ">[b]issue &lt;12&gt;<" in (report.folder / "index.html").read_text()
@@ -66,7 +69,7 @@ def test_campaign_without_failures_reports_its_runs_without_a_result(
 ) -> None:
     campaign = Campaign("x", (Matrix(seeds="1"),))
     run_fake_campaign(tmp_path, lambda plan, *_: make_result_for_unstarted_run(plan, "no [docker]"), campaign)
-    triage.list_or_mark_campaign_failures("x", results=str(tmp_path))
+    triage.list_or_mark_campaign_failures(TriageArgs("x", results=str(tmp_path)))
     assert "nothing failed, but 1 run of 1 gave no result: no [docker]\n" in capsys.readouterr().out
 
 
@@ -94,7 +97,7 @@ def test_marks_go_to_the_working_directory_if_the_folder_of_the_campaign_file_is
     working_directory = tmp_path / "here"
     working_directory.mkdir()
     monkeypatch.chdir(working_directory)
-    triage.list_or_mark_campaign_failures("nightly", known_="all", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", known_="all", results=str(tmp_path / "results")))
     assert [entry.status for entry in read_known_failures(working_directory / "known.toml")] == [TriageStatus.KNOWN]
 
 
@@ -107,7 +110,7 @@ def test_known_stale_read_is_named_but_covers_nothing_worse(
         tmp_path, [STALE_FOLLOWER_READ, replace(STALE_FOLLOWER_READ, rule=rule, part="")]
     )
     assert report.outcome == "violation"
-    triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", results=str(tmp_path / "results")))
     assert re.findall('the known "(.*)" does not cover it', capsys.readouterr().out) == ["stale-read"]
 
 
@@ -129,7 +132,7 @@ def test_error_that_an_earlier_release_cut_short_stays_known_but_covers_no_other
     cut = replace(other, part="no start # is empty", aliases=make_aliases("1.0", "exit/no start"))
     report = run_campaign_with_findings(tmp_path, [cut], [other])
     assert report.find_known_signatures(0) == {"exit/no start # is empty"}
-    triage.list_or_mark_campaign_failures("nightly", results=str(tmp_path / "results"), json=True)
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", results=str(tmp_path / "results"), json=True))
     statuses = {group["signature"]: group["status"] for group in json.loads(capsys.readouterr().out)["groups"]}
     assert statuses == {"exit/no start # is empty": "known", "exit/no start disk is damaged": "new"}
 
@@ -142,9 +145,9 @@ def test_known_loss_after_a_crash_covers_no_loss_without_one(tmp_path: Path, ent
     loss = replace(STALE_FOLLOWER_READ, rule="lost-update", part="")
     after_crash = replace(loss, part="after-crash")
     run_campaign_with_findings(tmp_path, [after_crash])
-    triage.list_or_mark_campaign_failures("nightly", known_="all", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", known_="all", results=str(tmp_path / "results")))
     assert run_campaign_with_findings(tmp_path, [after_crash]).outcome == "pass"
     report = run_campaign_with_findings(tmp_path, [after_crash, loss])
     assert (report.outcome, len(report.groups)) == ("violation", 1)
-    triage.list_or_mark_campaign_failures("nightly", fixed="all", results=str(tmp_path / "results"))
+    triage.list_or_mark_campaign_failures(TriageArgs("nightly", fixed="all", results=str(tmp_path / "results")))
     assert run_campaign_with_findings(tmp_path, [after_crash]).outcome == "violation"

@@ -4,6 +4,7 @@ import pytest
 
 from splitbrain.harness.adapters.preparation.protocol_libraries import list_protocol_libraries
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOLS
+from splitbrain.harness.commands.declarations.new import NewArgs
 from splitbrain.harness.commands.new import create_starter_adapter
 from splitbrain.harness.compose.persistence import Persistence, guess_persistence
 from splitbrain.harness.compose.protocol_services import aim_clients_at_protocol, find_setting, guess_load_balancers
@@ -14,16 +15,16 @@ from tests.harness.compose.deployments import depends_on, make_project
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_the_new_adapter_imports_the_client(tmp_path, protocol):
-    create_starter_adapter("system", str(tmp_path / "store"), protocol=protocol)
+    create_starter_adapter(NewArgs("system", str(tmp_path / "store"), protocol=protocol))
     assert list_protocol_libraries(tmp_path / "store.py") == list(PROTOCOLS[protocol].libraries)
     with pytest.raises(UsageError, match="already exists"):
-        create_starter_adapter("system", str(tmp_path / "store"), protocol=protocol)
+        create_starter_adapter(NewArgs("system", str(tmp_path / "store"), protocol=protocol))
 
 
 @pytest.mark.parametrize("options", [{"protocol": "s4"}, {"protocol": "s3", "client": "go"}])
 def test_wrong_options_write_nothing(tmp_path, options):
     with pytest.raises(UsageError, match="protocol"):
-        create_starter_adapter("system", str(tmp_path / "store"), **options)
+        create_starter_adapter(NewArgs("system", str(tmp_path / "store"), **options))
     assert not list(tmp_path.iterdir())
 
 

@@ -6,7 +6,8 @@ import msgspec
 import pandas as pd
 import pytest
 
-from splitbrain.harness.campaigns.compare.metrics import METRICS, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
+from splitbrain.harness.campaigns.compare.metrics import compute_run_performance_metrics
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.runs import run

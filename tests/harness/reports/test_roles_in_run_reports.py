@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.commands import show
+from splitbrain.harness.commands.declarations.show import ShowArgs
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.animation.chapters import build_step_by_step_animation
@@ -158,7 +159,7 @@ def test_pass_lists_the_roles_and_names_those_never_hit(tmp_path):
 
 
 def test_show_names_the_roles_that_a_pass_never_hit(tmp_path, capsys):
-    show.print_saved_run_summary(str(write_passing_web_service_run(tmp_path)))
+    show.print_saved_run_summary(ShowArgs(str(write_passing_web_service_run(tmp_path))))
     assert "never hit cache, by kill faults worker, by any fault" in " ".join(capsys.readouterr().out.split())
 
 

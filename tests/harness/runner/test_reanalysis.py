@@ -12,6 +12,7 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.review import node_exits
 from splitbrain.harness.analysis.review.excuses import Judgment, Ruling
 from splitbrain.harness.campaigns.recovery import _find_violation_in_partial_history
+from splitbrain.harness.commands.declarations.report import ReportArgs
 from splitbrain.harness.commands.report import regenerate_run_report
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures
@@ -51,7 +52,7 @@ def test_changed_rule_shows_as_a_difference_and_the_stored_verdict_stays(tmp_pat
     files = read_files(folder)
     monkeypatch.setattr(node_exits, "judge_crash", lambda *_: Judgment(Ruling.VIOLATION))
     with pytest.raises(typer.Exit) as end:
-        regenerate_run_report(str(folder), json=True, reanalyze=True)
+        regenerate_run_report(ReportArgs(str(folder), json=True, reanalyze=True))
     result = json.loads(capsys.readouterr().out)
     assert (end.value.exit_code, result["outcome"], result["stored_outcome"]) == (1, "violation", "pass")
     assert {"-outcome: pass", "+outcome: violation"} <= set(result["differences"])

@@ -11,7 +11,7 @@ import typer
 from typer.testing import CliRunner
 
 from splitbrain.checker import rules
-from splitbrain.harness.commands import run as run_command
+from splitbrain.harness.__main__ import build_app
 from splitbrain.harness.commands import seed_series
 from splitbrain.harness.commands.series_output import print_results_of_runs
 from splitbrain.harness.commands.time_budget import parse_budget_seconds
@@ -67,9 +67,7 @@ def test_store_that_does_not_start_ends_the_search(monkeypatch):
 
 
 def invoke_run(*arguments, start_seconds=None):
-    app = typer.Typer()
-    app.command()(run_command.run_store_test)
-    return CliRunner().invoke(app, arguments, obj=start_seconds)
+    return CliRunner().invoke(build_app(["run"]), ["run", *arguments], obj=start_seconds)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison, PairedRuns
-from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.verdict import decide_build_comparison_verdict
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding

@@ -9,7 +9,8 @@ from pathlib import Path
 from splitbrain.harness.adapters.catalog import CodeUnderTest
 from splitbrain.harness.campaigns.bisection.bisected_failure import BisectedFailure
 from splitbrain.harness.campaigns.bisection.reproducers import Reproducer
-from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome

@@ -7,7 +7,8 @@ from random import Random
 from unittest import mock
 
 from splitbrain.harness.campaigns.compare import paired_runs
-from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS, Comparison
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.compare.metric_catalog import METRIC_KEYS
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
 from splitbrain.harness.campaigns.compare.paired_runs import DEFAULT_SPARE_SEEDS, ComparisonSpec
 from splitbrain.harness.config.plan import Plan

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
+from splitbrain.harness.adapters.client_program.templates import CLIENT_TEMPLATES
 from splitbrain.harness.clusters import local_cluster
-from splitbrain.harness.commands.starter_client import CLIENT_TEMPLATES
 from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.cli import RunCli

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
+from splitbrain.harness.adapters.catalog import find_adapter
 from splitbrain.harness.adapters.clients.process import NodeLocation
 from splitbrain.harness.adapters.clients.process_pool import ClientProcesses, describe_exit_status
 from splitbrain.harness.cluster import ClusterError, Completion, OperationRequest
 from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.process_node import ChildProcess, ChildProcessStarter
+from splitbrain.harness.defaults import BUILTIN
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.scripted_nodes import HttpReply, ScriptedNodes
 

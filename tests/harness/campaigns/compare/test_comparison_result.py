@@ -11,7 +11,8 @@ from splitbrain.harness.campaigns.compare.comparison_result import (
     format_comparison_table,
     is_comparison_decided,
 )
-from splitbrain.harness.campaigns.compare.metrics import METRICS, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
+from splitbrain.harness.campaigns.compare.metrics import compute_run_performance_metrics
 from splitbrain.harness.campaigns.compare.page import render_comparison_markdown, render_comparison_page
 from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.config.plan import Plan

@@ -10,8 +10,8 @@ import pandas as pd
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
 from splitbrain.harness.campaigns.compare.metrics import (
-    METRICS,
     _busy_time_ns,
     _resource_use_per_operation,
     compute_run_performance_metrics,

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser
 
+from splitbrain.harness.commands.declarations.lessons import LessonsArgs
 from splitbrain.harness.commands.lessons import LESSONS, PAGE_NAME, write_raft_lessons_page
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.animation.page import write_run_animation_page
@@ -38,7 +39,7 @@ def passing_run_page(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def lessons(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Returns the page that `splitbrain lessons` writes."""
     out = tmp_path_factory.mktemp("lessons")
-    write_raft_lessons_page(str(out))
+    write_raft_lessons_page(LessonsArgs(str(out)))
     return out / PAGE_NAME
 
 
@@ -115,7 +116,7 @@ def test_lessons_start_automatically_and_continue_with_the_next_chapter(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("splitbrain.harness.commands.lessons.LESSONS", (LESSONS[0], LESSONS[-1]))
-    write_raft_lessons_page(str(tmp_path))
+    write_raft_lessons_page(LessonsArgs(str(tmp_path)))
     opened = BrowserPage(browser, tmp_path / PAGE_NAME)
     assert opened.page.inner_text("[data-do=play]") == "Pause"
     opened.page.select_option("#speed", "3")

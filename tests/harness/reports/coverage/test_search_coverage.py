@@ -11,6 +11,7 @@ from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.commands import show
+from splitbrain.harness.commands.declarations.show import ShowArgs
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
@@ -106,7 +107,7 @@ def test_search_without_any_options_is_not_reported_as_complete():
 
 def test_show_prints_the_coverage_without_control_characters(tmp_path, capsys):
     show.print_saved_run_summary(
-        str(write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True)))
+        ShowArgs(str(write_run_with_coverage(tmp_path / "run", *make_long_search_coverage(has_failed=True))))
     )
     printed = capsys.readouterr().out
     assert "coverage    the search has not tried everything yet" in printed

@@ -7,12 +7,8 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.config.spec import FIELDS_DRAWN_BY_CHAOS, MIN_RUN_SECONDS
+from splitbrain.harness.defaults import MIN_RUN_SECONDS
 
-DEFAULT_PLAN = Plan()
-DEFAULT_WORKLOADS = ",".join(DEFAULT_PLAN.workloads)
-DEFAULT_FAULTS = ",".join(DEFAULT_PLAN.faults)
 LOWER_DEFAULT_NOTE = "The default is lower with roles or a protocol client."
 
 # `rich_help_panel` starts a new section in `--help`. The options that follow are listed in the same section.
@@ -205,26 +201,3 @@ BankDemoOption = Annotated[
     ),
 ]
 FolderNameOption = Annotated[str, typer.Option(help="The folder below --out for this run.")]
-
-
-def list_options_given_on_command_line(context: typer.Context) -> set[str]:
-    """Returns the names of the parameters that the user has given on the command line."""
-    sources = {name: context.get_parameter_source(name) for name in context.params}
-    return {name for name, source in sources.items() if source is not None and source.name == "COMMANDLINE"}
-
-
-def find_settings_given_by_user(context: typer.Context) -> set[str]:
-    """Returns the names of the run settings (fields of `Plan`) that the user gave on the command line.
-
-    Neither the random settings of `--faults chaos` nor the defaults of a store's adapter may override these.
-    """
-    given_options = list_options_given_on_command_line(context)
-    fields = given_options & {*FIELDS_DRAWN_BY_CHAOS, "faults"}
-    if "=" in context.params.get("nodes", ""):
-        # `--nodes app=3` sets only the number of `app` nodes, so the user has not chosen the total number of nodes.
-        fields.discard("nodes")
-    if "workload" in given_options:
-        fields.add("workloads")
-    if context.params.get("consistency"):
-        fields.add("promises")
-    return fields
