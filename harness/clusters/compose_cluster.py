@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
-from requests.exceptions import RequestException
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import ClusterError
@@ -25,6 +24,7 @@ from splitbrain.harness.compose.host_names import describe_host_gateway_names, f
 from splitbrain.harness.compose.project_containers import Instance
 from splitbrain.harness.compose.published_ports import list_published_ports
 from splitbrain.harness.compose.stop_signal import find_stop_signal
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.net.client_routes import GATEWAY_OCTET, ClientRoutes
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
@@ -185,7 +185,7 @@ class ComposeBackend(DockerBackend):
         folders = [temporary_folder, *self.folder.glob("nodes/*/data")]
         try:
             chown_folders_to_current_user(self.engine, self._ensure_tools_image(), self.run_id, folders)
-        except RequestException as error:
+        except sdk.RequestException as error:
             raise ClusterError(format_engine_error(error)) from error
 
 

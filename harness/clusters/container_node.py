@@ -15,13 +15,12 @@ from http import HTTPStatus
 from pathlib import Path
 
 import msgspec
-from docker.errors import APIError
-from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.container_signals import ContainerProcess
 from splitbrain.harness.clusters.container_stdio import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.clusters.process_node import append_newline_if_missing
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.container_launch import (
     ContainerLaunch,
     build_container_launch_settings,
@@ -149,7 +148,7 @@ class ContainerNodeRuntime:
         ).start()
         try:
             self._engine.api.start(container_id)
-        except APIError as error:
+        except sdk.APIError as error:
             reason = _explain_start_error(format_engine_error(error), self.spec)
             raise ClusterError(f"{self.node} could not be started: {reason}") from error
         self.pid = int(self._engine.api.inspect_container(container_id)["State"]["Pid"])
@@ -188,7 +187,7 @@ class ContainerNodeRuntime:
         """Records the exit status of a container that has stopped. If the cause is known, adds it to the node's log."""
         try:
             state = self._engine.api.inspect_container(container_id)["State"]
-        except RequestException:
+        except sdk.RequestException:
             # The container cannot be inspected because it is being removed.
             return
         if not state.get("Running"):
@@ -234,7 +233,7 @@ class ContainerNodeRuntime:
                 api.pause(container_id)
             elif self.is_stopped():
                 api.unpause(container_id)
-        except APIError as error:
+        except sdk.APIError as error:
             # Ignore the error if it only means that the container has just exited. After a kill request, Docker and
             # Podman both report this as HTTP 409. After a pause request, they use different status codes, so check the
             # error message instead.
@@ -274,7 +273,7 @@ class ContainerNodeRuntime:
             return
         try:
             remove_container(self._engine, self._container_id)
-        except RequestException as error:
+        except sdk.RequestException as error:
             raise ClusterError(f"{self.node}'s container could not be removed: {format_engine_error(error)}") from error
         finally:
             self._close_process_handle()

@@ -16,7 +16,6 @@ from functools import cached_property, partial
 from pathlib import Path
 
 import msgspec
-from requests.exceptions import RequestException
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.container_commands import CONTAINER_PREFIX_VARIABLE
@@ -30,6 +29,7 @@ from splitbrain.harness.clusters.network_sidecar_container import SidecarNetwork
 from splitbrain.harness.clusters.orphans import reap_all_orphans, reap_docker_orphans
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
 from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
@@ -218,7 +218,7 @@ class DockerBackend(ClusterBackend):
 
     def measure_layers(self, least_bytes: float) -> dict[str, int]:
         """The engine counts slowly, and includes the holes of sparse files. So what its disk has lost is a cap."""
-        with suppress(OSError, RequestException):
+        with suppress(OSError, sdk.RequestException):
             free_bytes = shutil.disk_usage(self._engine_folder).free
             self._most_free_bytes = max(self._most_free_bytes, free_bytes)
             if (lost_bytes := self._most_free_bytes - free_bytes) >= least_bytes:
@@ -264,7 +264,7 @@ class DockerBackend(ClusterBackend):
     def _remove_docker_network(self) -> None:
         try:
             remove_network(self.engine, self.bridge.id)
-        except RequestException as error:
+        except sdk.RequestException as error:
             raise ClusterError(format_engine_error(error)) from error
         self._docker_network_exists = False
 

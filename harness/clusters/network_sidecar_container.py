@@ -12,10 +12,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from requests.exceptions import RequestException
-
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.container_stdio import STREAM_STDOUT, attach_to_container, read_stream_frames
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
@@ -60,7 +59,7 @@ class SidecarNetwork(RemoteNetwork):
         try:
             self._start_sidecar(image, run_id, [f"{NAME_PREFIX}{run_id}", bridge_interface, *client_addresses])
             self.mechanism = f"{self.rpc.await_reply(self.rpc.startup_reply)}, by a helper container"
-        except RequestException as error:
+        except sdk.RequestException as error:
             self.close()
             raise HostError(f"no helper container could be started: {format_engine_error(error)}") from error
         except HostError:
@@ -128,7 +127,7 @@ class SidecarNetwork(RemoteNetwork):
         container_id, self._container_id = self._container_id, None
         try:
             remove_container(self._engine, container_id)
-        except RequestException as error:
+        except sdk.RequestException as error:
             raise HostError(f"the helper container could not be removed: {format_engine_error(error)}") from error
         finally:
             # Closing stdin flushes its buffer, which fails if the sidecar has exited without reading every call.

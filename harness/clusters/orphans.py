@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import contextlib
 
-from requests.exceptions import RequestException
-
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
@@ -53,6 +52,6 @@ def reap_docker_orphans(engine: Engine) -> list[str]:
     try:
         removed = remove_orphaned_resources(engine)
         return removed + remove_orphaned_tables(NAME_PREFIX, list_runs_owning_docker_networks(engine))
-    except RequestException as error:
+    except sdk.RequestException as error:
         message = f"the leftovers of earlier runs could not be removed: {format_engine_error(error)}"
         raise ClusterError(message) from error

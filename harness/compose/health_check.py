@@ -9,10 +9,10 @@ from __future__ import annotations
 import threading
 
 import msgspec
-from requests.exceptions import RequestException
 
 from splitbrain.harness.compose.project_model import Service, parse_duration_seconds
 from splitbrain.harness.compose.service_images import ImageDefaults
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.util.secrets.masking import mask_secrets
 from splitbrain.harness.util.units import SECOND
@@ -76,7 +76,7 @@ class HealthMonitor:
             execution_id = api.exec_create(self._container_id, list(self._check.command))["Id"]
             output = mask_secrets(api.exec_start(execution_id).decode(errors="replace"))
             exit_status = api.exec_inspect(execution_id)["ExitCode"]
-        except (RequestException, OSError) as error:
+        except (sdk.RequestException, OSError) as error:
             self.last_problem = f"could not be run: {format_engine_error(error)}"
             return
         if exit_status == 0:

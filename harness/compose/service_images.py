@@ -12,12 +12,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
-from docker.errors import ImageNotFound
-from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.docker_compose_cli import ComposeSource, build_images
 from splitbrain.harness.compose.project_model import Project
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.containers.image_builds import CACHE_MOUNT_NAMESPACE
 from splitbrain.harness.containers.image_cache import record_image_use
@@ -107,9 +106,9 @@ def find_service_image(engine: Engine, tag: str, display_name: str) -> ServiceIm
     """
     try:
         details = engine.api.inspect_image(tag)
-    except ImageNotFound:
+    except sdk.ImageNotFound:
         return None
-    except RequestException as error:
+    except sdk.RequestException as error:
         raise ClusterError(f"the Docker engine cannot inspect image {tag}: {format_engine_error(error)}") from error
     settings = {key: value for key, value in (details.get("Config") or {}).items() if value}
     defaults = msgspec.convert(settings, ImageDefaults)

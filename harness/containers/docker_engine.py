@@ -14,12 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from docker.client import DockerClient
-from docker.errors import APIError, DockerException, NotFound
-from docker.types import IPAMConfig, IPAMPool
-from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.process.ledger import pid_namespace_id, read_process_start_time
 from splitbrain.harness.util.threads import map_in_threads
 
@@ -68,11 +65,11 @@ def connect_to_engine() -> Engine:
     """
     try:
         engine = create_client(API_TIMEOUT_SECONDS)
-    except DockerException as error:
+    except sdk.DockerException as error:
         raise ClusterError(_format_connection_error(error)) from error
     try:
         engine.ping()
-    except (DockerException, RequestException) as error:
+    except (sdk.DockerException, sdk.RequestException) as error:
         engine.close()
         raise ClusterError(_format_connection_error(error)) from error
     return engine
@@ -87,7 +84,7 @@ def create_client(timeout_seconds: float) -> Engine:
     """Always names the engine, since the SDK would otherwise follow the user's context, which may be a remote one."""
     has_only_podman = os.access(PODMAN_SOCKET, os.F_OK) and not os.access(DOCKER_SOCKET, os.F_OK)
     address = os.environ.get("DOCKER_HOST") or f"unix://{PODMAN_SOCKET if has_only_podman else DOCKER_SOCKET}"
-    return DockerClient.from_env(timeout=timeout_seconds, environment={**os.environ, "DOCKER_HOST": address})
+    return sdk.DockerClient.from_env(timeout=timeout_seconds, environment={**os.environ, "DOCKER_HOST": address})
 
 
 def _format_connection_error(error: Exception) -> str:
@@ -163,7 +160,7 @@ def remove_orphaned_resources(engine: Engine) -> list[str]:
             continue
         try:
             remove_network(engine, network.id)
-        except APIError as error:
+        except sdk.APIError as error:
             if not any(message in str(error) for message in NETWORK_IN_USE_MESSAGES):
                 raise
         else:
@@ -181,9 +178,9 @@ def remove_container(engine: Engine, container_id: str) -> None:
     while True:
         try:
             engine.api.remove_container(container_id, force=True, v=True)
-        except NotFound:
+        except sdk.NotFound:
             return
-        except APIError as error:
+        except sdk.APIError as error:
             if "already in progress" not in str(error) or time.monotonic() > deadline:
                 raise
             time.sleep(REMOVAL_POLL_INTERVAL_SECONDS)
@@ -193,7 +190,7 @@ def remove_container(engine: Engine, container_id: str) -> None:
 
 def remove_network(engine: Engine, network_id: str) -> None:
     """Removes a network, if it still exists."""
-    with suppress(NotFound):
+    with suppress(sdk.NotFound):
         engine.api.remove_network(network_id)
 
 
@@ -216,11 +213,11 @@ def create_network(engine: Engine, run: str) -> DockerNetwork:
                 name,
                 driver="bridge",
                 options={"com.docker.network.bridge.name": interface},
-                ipam=IPAMConfig(pool_configs=[IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]),
+                ipam=sdk.IPAMConfig(pool_configs=[sdk.IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]),
                 labels=make_docker_labels_for_run(run),
                 check_duplicate=True,
             )
-        except APIError as error:
+        except sdk.APIError as error:
             if _is_subnet_in_use_error(error):
                 continue
             raise ClusterError(f"the Docker engine cannot create a network: {format_engine_error(error)}") from error
@@ -228,7 +225,7 @@ def create_network(engine: Engine, run: str) -> DockerNetwork:
     raise ClusterError(f"every /24 of {SUBNET_POOL} is in use; remove unused networks (docker network prune)")
 
 
-def _is_subnet_in_use_error(error: APIError) -> bool:
+def _is_subnet_in_use_error(error: sdk.APIError) -> bool:
     text = str(error).lower()
     return any(message in text for message in SUBNET_IN_USE_MESSAGES) and "with name" not in text
 

@@ -14,10 +14,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from requests.exceptions import RequestException
-from urllib3.exceptions import HTTPError
-
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import Engine, choose_context_variables, format_engine_error
 from splitbrain.harness.process.build_command import describe_build_timeout, read_build_limit_seconds, run_build_command
 from splitbrain.harness.util.build_blame import BuildStage, blame_build
@@ -89,7 +87,7 @@ def build_image(engine: Engine, tag: str, **build_options: Any) -> None:
                 error_lines += str(event.get("errorDetail", {}).get("message") or event.get("error", "")).splitlines()
                 if time.monotonic() > deadline:
                     break
-    except (RequestException, HTTPError) as error:
+    except (sdk.RequestException, sdk.HTTPError) as error:
         if time.monotonic() <= deadline:
             reason = format_engine_error(error)
             raise ClusterError(f"the Docker engine did not build the image {tag}: {reason}") from error

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import contextlib
 
-from docker.errors import APIError, ImageNotFound
-
 from splitbrain.harness.cache_directory import cache_folder, select_unused
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import Engine
 
 
@@ -32,8 +31,8 @@ def _remove_image(engine: Engine, repository: str, image_id: str) -> bool:
         if all(tag.startswith(f"{repository}:") and not tag.endswith(":latest") for tag in tags):
             for name in tags or [image_id]:
                 engine.images.remove(name)
-    except ImageNotFound:
+    except sdk.ImageNotFound:
         return True
-    except APIError:  # A container or another image uses it.
+    except sdk.APIError:  # A container or another image uses it.
         return False
     return True

@@ -10,10 +10,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
-from docker.errors import ImageNotFound
-from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE, build_rootfs
 from splitbrain.harness.containers.docker_engine import (
     Engine,
@@ -42,7 +41,7 @@ class Image(msgspec.Struct, frozen=True):
 def has_image(engine: Engine, tag: str) -> bool:
     try:
         engine.images.get(tag)
-    except ImageNotFound:
+    except sdk.ImageNotFound:
         return False
     return True
 
@@ -51,9 +50,9 @@ def resolve_image_id(engine: Engine, name: str) -> str:
     """Returns the id of the image that currently has this name. Raises `ClusterError` if there is none."""
     try:
         return str(engine.images.get(name).id)
-    except ImageNotFound as error:
+    except sdk.ImageNotFound as error:
         raise ClusterError(f"the Docker engine has no image {name}: pull or build it first") from error
-    except RequestException as error:
+    except sdk.RequestException as error:
         raise ClusterError(f"the Docker engine cannot inspect image {name}: {format_engine_error(error)}") from error
 
 
@@ -135,5 +134,5 @@ def import_rootfs_as_image(engine: Engine, tar_path: Path, tag: str, dockerfile_
     try:
         with tar_path.open("rb") as file:
             engine.api.import_image_from_data(file, repository=repository, tag=version, changes=list(dockerfile_lines))
-    except RequestException as error:
+    except sdk.RequestException as error:
         raise ClusterError(f"the Docker engine did not accept the image {tag}: {format_engine_error(error)}") from error

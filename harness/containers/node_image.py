@@ -17,11 +17,9 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from docker.errors import APIError
-from requests.exceptions import RequestException
-
 from splitbrain.harness.bootstrap import extract_error_line, find_package_installers
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
 from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, create_client, format_engine_error
 from splitbrain.harness.containers.image_builds import build_image
@@ -153,11 +151,11 @@ def _try_pull_image(tag: str) -> str | None:
     client = create_client(REGISTRY_TIMEOUT_SECONDS)
     try:
         client.images.pull(tag)
-    except APIError as error:
+    except sdk.APIError as error:
         # The message is a chain of causes, and only the last one is useful: "...: dial tcp: lookup X: no such host".
         message = format_engine_error(error)
         return message.rpartition(": ")[2].strip() or message
-    except RequestException:
+    except sdk.RequestException:
         return f"no response in {REGISTRY_TIMEOUT_SECONDS} s"
     finally:
         client.close()

@@ -13,8 +13,6 @@ from importlib.metadata import version
 from random import Random
 from typing import Any, NamedTuple
 
-import vl_convert
-
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.record.overruns import MEGABYTE, Overrun, Resource
@@ -54,6 +52,8 @@ def load_vega_bundle() -> str:
     with contextlib.suppress(OSError, ClusterError):
         if cached_bundle := (cache_folder() / file_name).read_text(encoding="utf-8"):
             return cached_bundle
+    import vl_convert  # It is slow to import.
+
     # The wrapper function keeps the bundle's variables from clashing with the other scripts of the page.
     bundle = f"(() => {{{vl_convert.javascript_bundle('window.vegaEmbed = vegaEmbed;')}\n}})();"
     with contextlib.suppress(OSError, ClusterError):

@@ -5,6 +5,7 @@ Times are nanoseconds from the start of the run, as in the run's files. docs/ref
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ import pandas as pd
 from splitbrain.harness.reports.failed_recoveries import withdraw_failed_recoveries
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.stored_run import read_run_json
-from splitbrain.harness.reports.tables import build_operations_table, build_typed_table
+from splitbrain.harness.reports.tables import OPERATION_COLUMNS, make_operation_row
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 FAULT_COLUMNS = {
@@ -55,7 +56,7 @@ class Run:
     @cached_property
     def operations(self) -> pd.DataFrame:
         """Returns one row per operation, in invocation order."""
-        return build_operations_table(self._files.operations)
+        return _build_typed_table(map(make_operation_row, self._files.operations), OPERATION_COLUMNS)
 
     @cached_property
     def faults(self) -> pd.DataFrame:
@@ -74,7 +75,7 @@ class Run:
             )
             for fault in withdraw_failed_recoveries(self._files).faults
         ]
-        return build_typed_table(rows, FAULT_COLUMNS)
+        return _build_typed_table(rows, FAULT_COLUMNS)
 
     @cached_property
     def cluster(self) -> pd.DataFrame:
@@ -104,3 +105,7 @@ def run(folder: str | Path) -> Run:
         raise ValueError(f"{folder} is not the folder of a run: it has no run.json") from None
     except JSON_DECODE_ERRORS as error:
         raise ValueError(f"{resolved_folder / 'run.json'} is damaged: {error}") from error
+
+
+def _build_typed_table(rows: Iterable[Sequence[Any]], dtype_by_column: dict[str, str]) -> pd.DataFrame:
+    return pd.DataFrame(rows, columns=list(dtype_by_column)).astype(dtype_by_column)

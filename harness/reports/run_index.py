@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-import io
 import os
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -17,14 +16,12 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 import msgspec
-import pyarrow as pa
-import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from splitbrain.harness.diagnosis.conditions import omit_secret_settings
 from splitbrain.harness.diagnosis.findings import Finding, worst_outcome
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures, select_failures
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.reports.index_row import RunIndexRow
 from splitbrain.harness.reports.run_facts import RunFacts
 from splitbrain.harness.reports.stored_run import StoredRun, read_stored_run
 from splitbrain.harness.reports.templates import render_html_page
@@ -37,7 +34,7 @@ from splitbrain.harness.util.files import (
     lock_folder,
     write_atomically,
 )
-from splitbrain.harness.util.own_files import choose_own_path, choose_page_path
+from splitbrain.harness.util.own_files import choose_page_path
 from splitbrain.harness.util.program_name import PROGRAM
 
 CACHE_FILE = ".runs"  # This file caches the rows of the index, and can be deleted at any time.
@@ -59,48 +56,6 @@ FILTER_FIELDS = {
 }
 """This maps the label of each filter on the page to the field of `RunIndexRow` that the filter tests."""
 FOLDER_TIME_FORMAT = "%Y%m%dT%H%M%S.%fZ"
-
-
-class RunIndexRow(msgspec.Struct, frozen=True, gc=False):
-    """One run in the index. The field names are the columns of runs.parquet and the keys of /runs.json."""
-
-    outcome: str
-    campaign: str
-    name: str
-    started: str
-    build: str
-    cluster: str
-    workloads: str
-    faults: str
-    seed: int
-    ok: int
-    fail: int
-    info: int
-    wall_seconds: float
-    reason: str
-    command: str
-    run: str  # The path of the run's folder, relative to the results folder.
-    link: str  # This is the relative URL of the run's report, or "" if the run has no report.
-    # Labels for the run's violations, such as `stale-read/follower`. Runs that failed in the same way have the same
-    # labels.
-    kind: str = ""
-    signature: str = ""  # of its first failure, which may be an unexplained one
-    build_id: str = ""  # the label of the build's identity
-    commit: str = ""
-    dirty: bool = False
-    settings: str = ""
-    longest_pause_seconds: float | None = None
-    caveats: str = ""
-
-
-_COLUMN_TYPES: dict[object, pa.DataType] = {
-    str: pa.string(),
-    int: pa.int64(),
-    float: pa.float64(),
-    float | None: pa.float64(),
-    bool: pa.bool_(),
-}
-RUN_SCHEMA = pa.schema([(field.name, _COLUMN_TYPES[field.type]) for field in msgspec.structs.fields(RunIndexRow)])
 
 
 class FilterDropdown(NamedTuple):
@@ -176,12 +131,12 @@ def write_run_index_page(results: Path) -> Path:
     Raises:
         OSError: The results folder cannot be written.
     """
+    from splitbrain.harness.reports.index_table import write_runs_table  # It is slow to import.
+
     # Several processes may update the index at once. The lock ensures that the last writer has seen all finished runs.
     with lock_folder(results, wait=True):
         rows = RunIndex(results).list_runs()
-        table = io.BytesIO()
-        pq.write_table(build_runs_table(rows), table)
-        write_atomically(choose_own_path(results / "runs.parquet", _is_table_of_runs), table.getvalue())
+        write_runs_table(results, rows)
         return write_atomically(find_index_page(results), render_index_page(rows, results))
 
 
@@ -192,22 +147,6 @@ def find_index_page(results: Path) -> Path:
 def find_nights_page(results: Path) -> Path:
     """Campaigns write it."""
     return choose_page_path(results / "nights.html", "Splitbrain nights")
-
-
-def _is_table_of_runs(path: Path) -> bool:
-    return not path.stat().st_size or {"outcome", "wall_seconds", "link"} <= set(pq.read_schema(path).names)
-
-
-def build_runs_table(rows: list[RunIndexRow]) -> pa.Table:
-    columns = [pa.array(map(attrgetter(field.name), rows), field.type, size=len(rows)) for field in RUN_SCHEMA]
-    return pa.table(columns, schema=RUN_SCHEMA)
-
-
-def sort_runs_table(table: pa.Table) -> pa.Table:
-    """Puts failures first. Seeds without a folder have no time of their own, so the runs of a night stay together."""
-    rank = pc.index_in(table["outcome"], pa.array([str(outcome) for outcome in OUTCOME_ORDER]))
-    keys = [("rank", "ascending"), ("campaign", "descending"), ("name", "descending"), ("seed", "ascending")]
-    return table.append_column("rank", rank).sort_by(keys).drop_columns("rank")
 
 
 def _select_listed_runs(rows: list[RunIndexRow]) -> list[RunIndexRow]:

@@ -18,16 +18,15 @@ retries, so it can be less than `end - start`.
 
 from __future__ import annotations
 
+import csv
 import itertools
-import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
 import numpy as np
-import pandas as pd
+from numpy.typing import NDArray
 
 from splitbrain.harness.faults.recording.recorded_fault import RecordedFault
 from splitbrain.harness.reports.leader_history import find_latest_election
@@ -72,6 +71,33 @@ EVENT_COLUMNS = {
 }
 
 
+class Latencies(NamedTuple):
+    phase: str
+    f: str
+    operations: int
+    quantiles_ms: list[float]
+
+
+class WriteOutage(NamedTuple):
+    """A row of unavailability.csv."""
+
+    kind: str
+    fault: str
+    node: str
+    nodes_killed: int
+    start_s: float
+    end_s: float | None
+    seconds: float | None
+
+
+class Figure(NamedTuple):
+    """A row of summary.csv."""
+
+    name: str
+    value: float | None
+    unit: str
+
+
 class _WriteGap(NamedTuple):
     """A period without an acknowledged write. `end_ns` is None if no write succeeded afterwards."""
 
@@ -90,28 +116,30 @@ def write_csv_and_parquet_tables(folder: Path) -> None:
         FileNotFoundError: The folder has no run.json.
         OSError: The tables cannot be written.
     """
+    from splitbrain.harness.reports.parquet import build_table, encode_table, make_schema  # It is slow to import.
+
     run = read_run(folder)
     tables_folder = folder / "tables"
     tables_folder.mkdir(exist_ok=True)
-    operations = build_operations_table(run.operations)
-    operations.to_parquet(tables_folder / "operations.parquet", index=False)
-    _build_history_table(run.events).to_parquet(folder / "history.parquet", index=False)
-    build_latency_table(operations, run).to_csv(tables_folder / "latency.csv", index=False)
-    _build_availability_table(operations).to_csv(tables_folder / "availability.csv", index=False)
-    write_gaps = build_unavailability_table(run)
-    write_gaps.to_csv(tables_folder / "unavailability.csv", index=False)
-    build_summary_table(operations, write_gaps, run).to_csv(tables_folder / "summary.csv", index=False)
+    operations = build_table(map(make_operation_row, run.operations), make_schema(OPERATION_COLUMNS))
+    (tables_folder / "operations.parquet").write_bytes(encode_table(operations))
+    events = build_table(map(_make_event_row, run.events), make_schema(EVENT_COLUMNS))
+    (folder / "history.parquet").write_bytes(encode_table(events))
+    latencies = [(row.phase, row.f, row.operations, *row.quantiles_ms) for row in list_latencies(run)]
+    _write_csv(tables_folder / "latency.csv", ("phase", "f", "count", *LATENCY_QUANTILES), latencies)
+    availability = _list_availability(run.operations)
+    _write_csv(tables_folder / "availability.csv", ("second", "f", *COMPLETION_TYPES, "share_ok"), availability)
+    outages = list_write_outages(run)
+    _write_csv(tables_folder / "unavailability.csv", WriteOutage._fields, outages)
+    _write_csv(tables_folder / "summary.csv", Figure._fields, list_figures(run, outages))
 
 
-def build_typed_table(rows: Iterable[Sequence[Any]], dtype_by_column: dict[str, str]) -> pd.DataFrame:
-    return pd.DataFrame(rows, columns=list(dtype_by_column)).astype(dtype_by_column)
+def _write_csv(path: Path, header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+    with path.open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file, lineterminator="\n").writerows([header, *rows])
 
 
-def build_operations_table(operations: list[RecordedOperation]) -> pd.DataFrame:
-    return build_typed_table([_to_operations_table_row(operation) for operation in operations], OPERATION_COLUMNS)
-
-
-def _to_operations_table_row(operation: RecordedOperation) -> tuple[Any, ...]:
+def make_operation_row(operation: RecordedOperation) -> tuple[Any, ...]:
     invocation, completion = operation.invocation, operation.completion
     result = completion.value if completion and completion.type == "ok" else None
     return (
@@ -133,37 +161,45 @@ def _to_operations_table_row(operation: RecordedOperation) -> tuple[Any, ...]:
     )
 
 
-def _build_history_table(events: list[RecordedEvent]) -> pd.DataFrame:
-    rows = map(msgspec.structs.astuple, events)
-    table = pd.DataFrame(rows, columns=RecordedEvent.__struct_fields__, dtype="object")[list(EVENT_COLUMNS)]
-    table["key"] = table["key"].map(format_value_without_quotes)
-    for column in ("value", "error", "attempts"):
-        table[column] = table[column].map(format_json)
-    return table.astype(EVENT_COLUMNS)
+def _make_event_row(event: RecordedEvent) -> tuple[Any, ...]:
+    return (
+        event.i,
+        event.t,
+        event.type,
+        str(event.process),
+        event.worker,
+        event.workload,
+        event.f,
+        format_value_without_quotes(event.key),
+        format_json(event.value),
+        event.node,
+        event.op,
+        format_json(event.error),
+        format_json(event.attempts),
+    )
 
 
-def build_latency_table(operations: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
+def list_latencies(run: RunFiles) -> list[Latencies]:
     """Returns the latency quantiles of successful operations, by type of operation and by phase of the run.
 
     The phases are before, during and after the faults. Rows with the value `all` combine all phases, or all types.
     """
-    successful = operations[operations["type"] == "ok"]
-    # These are numpy arrays, because pandas takes milliseconds for each selection.
-    phases = _label_fault_phases(successful["start"], run.faults).to_numpy(dtype=str)
-    functions = successful["f"].to_numpy(dtype=str)
-    latencies_ms = successful["latency"].astype("float64").to_numpy() / MILLISECOND
+    successful = [operation for operation in run.operations if operation.type == "ok"]
+    phases = _label_fault_phases(np.array([operation.start_ns for operation in successful]), run.faults)
+    functions = np.array([operation.invocation.f for operation in successful], dtype=str)
+    latencies_ms = np.array([operation.latency_ns for operation in successful], dtype=np.float64) / MILLISECOND
     rows = []
-    for phase, f in itertools.product(("all", "before", "during", "after"), ("all", *sorted(successful["f"].unique()))):
+    for phase, f in itertools.product(("all", "before", "during", "after"), ("all", *sorted(set(functions.tolist())))):
         is_selected = ((phases == phase) | (phase == "all")) & ((functions == f) | (f == "all"))
         if count := int(is_selected.sum()):
             quantiles_ms = np.quantile(latencies_ms[is_selected], list(LATENCY_QUANTILES.values())).tolist()
-            rows.append((phase, f, count, *(round(value, 3) for value in quantiles_ms)))
-    return pd.DataFrame(rows, columns=["phase", "f", "count", *LATENCY_QUANTILES])
+            rows.append(Latencies(phase, f, count, [round(value, 3) for value in quantiles_ms]))
+    return rows
 
 
-def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
+def _label_fault_phases(times_ns: NDArray[np.int64], faults: list[RecordedFault]) -> NDArray[np.str_]:
     """Labels each timestamp as `before`, `during` or `after` the faults. A gap between two faults is `during`."""
-    labels = pd.Series("before", index=times_ns.index, dtype="str")
+    labels = np.full(len(times_ns), "before")
     if faults:
         first_start_ns = min(fault.start_ns for fault in faults)
         end_times_ns = [fault.end_ns for fault in faults]
@@ -173,46 +209,42 @@ def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -
     return labels
 
 
-def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
-    """Returns a table of how many operations completed in each second, and what fraction of them succeeded.
+def _list_availability(operations: list[RecordedOperation]) -> Iterator[tuple[object, ...]]:
+    """Yields how many operations completed in each second, and what fraction of them succeeded.
 
     Each second has one row per type of operation (`f`), such as read, and a row `all` with the totals. A second in
     which nothing completed still gets its rows, with the fraction left empty. Without these rows, an unresponsive store
     would look as if it had received no requests.
     """
-    columns = ["second", "f", *COMPLETION_TYPES, "share_ok"]
-    completed = operations[operations["end"].notna()]
-    if completed.empty:
-        return pd.DataFrame(columns=columns)
-    seconds = (completed["end"] // SECOND).astype("int64").tolist()
-    functions, types = completed["f"].tolist(), completed["type"].tolist()
-    counts = Counter(zip(seconds, functions, types, strict=True))
-    counts |= Counter(zip(seconds, itertools.repeat("all"), types))
-    rows = [
-        (second, f, *(counts[second, f, name] for name in COMPLETION_TYPES))
-        for f in ("all", *sorted(set(functions)))
-        for second in range(min(seconds), max(seconds) + 1)
+    completions = [
+        (operation.end_ns // SECOND, operation.invocation.f, operation.type)
+        for operation in operations
+        if operation.end_ns is not None
     ]
-    table = pd.DataFrame(rows, columns=columns[:-1])
-    totals = table[list(COMPLETION_TYPES)].sum(axis=1)
-    table["share_ok"] = (table["ok"] / totals.where(totals > 0)).round(4)
-    return table
+    if not completions:
+        return
+    seconds, functions, types = zip(*completions, strict=True)
+    counts = Counter(completions) | Counter(zip(seconds, itertools.repeat("all"), types))
+    for f, second in itertools.product(("all", *sorted(set(functions))), range(min(seconds), max(seconds) + 1)):
+        by_type = [counts[second, f, name] for name in COMPLETION_TYPES]
+        share_ok = float(np.round(counts[second, f, "ok"] / sum(by_type), 4)) if any(by_type) else None
+        yield second, f, *by_type, share_ok
 
 
-def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
-    """Returns a table of write outages, which are periods in which no write succeeded.
-
-    The table lists the run's longest outage, and the outage that followed each kill of a leader.
-    """
+def list_write_outages(run: RunFiles) -> list[WriteOutage]:
+    """Returns the run's longest period in which no write succeeded, and the one that followed each kill of a leader."""
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
     if not updates:  # A user's workload has its own names for them.
         updates = [operation for operation in run.operations if not operation.is_read]
     rows = []
     for gap in (*_find_longest_write_gap(updates), *_find_gaps_after_leader_kills(run, updates)):
-        duration_ns = None if gap.end_ns is None else gap.end_ns - gap.start_ns
-        seconds = (_to_rounded_seconds(time_ns) for time_ns in (gap.start_ns, gap.end_ns, duration_ns))
-        rows.append((gap.kind, gap.fault_id, gap.killed_leader, gap.killed_node_count, *seconds))
-    return pd.DataFrame(rows, columns=["kind", "fault", "node", "nodes_killed", "start_s", "end_s", "seconds"])
+        start_s, end_s, seconds = round(gap.start_ns / SECOND, 6), None, None
+        if gap.end_ns is not None:
+            end_s, seconds = round(gap.end_ns / SECOND, 6), round((gap.end_ns - gap.start_ns) / SECOND, 6)
+        rows.append(
+            WriteOutage(gap.kind, gap.fault_id, gap.killed_leader, gap.killed_node_count, start_s, end_s, seconds)
+        )
+    return rows
 
 
 def _find_longest_write_gap(updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
@@ -256,42 +288,35 @@ def _find_gaps_after_leader_kills(run: RunFiles, updates: list[RecordedOperation
             yield _WriteGap("leader-kill", kill.start_ns, end_ns, fault.id, kill.node, len(kills))
 
 
-def _to_rounded_seconds(time_ns: int | None) -> float | None:
-    if time_ns is None:
-        return None
-    return round(time_ns / SECOND, 6)
-
-
-def build_summary_table(operations: pd.DataFrame, write_gaps: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
-    """Returns the key figures of a run, with the columns name, value and unit."""
-    counts = {name: int((operations["type"] == name).sum()) for name in COMPLETION_TYPES}
-    latencies_ms = operations[operations["type"] == "ok"]["latency"].astype("float64") / MILLISECOND
+def list_figures(run: RunFiles, outages: list[WriteOutage]) -> list[Figure]:
+    """Returns the key figures of a run."""
+    counts, total = Counter(operation.type for operation in run.operations), len(run.operations)
+    latencies_ms = [(each.latency_ns or 0) / MILLISECOND for each in run.operations if each.type == "ok"]
     run_seconds = run.end_ns / SECOND
-    leader_kill_gaps = write_gaps[write_gaps["kind"] == "leader-kill"]["seconds"].astype("float64")
-    longest_gap = write_gaps[write_gaps["kind"] == "longest"]["seconds"].astype("float64")
+    leader_kills = [outage.seconds for outage in outages if outage.kind == "leader-kill"]
+    longest = [outage.seconds for outage in outages if outage.kind == "longest"]
     figures: list[tuple[str, float | None, str]] = [
         ("seconds", round(run_seconds, 3), "s"),
-        ("operations", len(operations), "operations"),
-        *((name, count, "operations") for name, count in counts.items()),
+        ("operations", total, "operations"),
+        *((name, counts[name], "operations") for name in COMPLETION_TYPES),
         ("ok_per_second", round(counts["ok"] / run_seconds, 2), "1/s"),
-        ("share_ok", round(counts["ok"] / len(operations), 5) if len(operations) else None, "share"),
+        ("share_ok", round(counts["ok"] / total, 5) if total else None, "share"),
         *(
-            (f"latency_{column.removesuffix('_ms')}", _round_unless_nan(float(latencies_ms.quantile(quantile))), "ms")
+            (f"latency_{column.removesuffix('_ms')}", _compute_quantile(latencies_ms, quantile), "ms")
             for column, quantile in LATENCY_QUANTILES.items()
         ),
-        ("longest_without_ok_write", _round_unless_nan(float(longest_gap.max())), "s"),
-        ("leader_kills", len(leader_kill_gaps), "kills"),
-        ("unavailable_after_leader_kill_median", _round_unless_nan(float(leader_kill_gaps.median())), "s"),
-        ("unavailable_after_leader_kill_max", _round_unless_nan(float(leader_kill_gaps.max())), "s"),
+        ("longest_without_ok_write", _compute_quantile(longest, 1), "s"),
+        ("leader_kills", len(leader_kills), "kills"),
+        ("unavailable_after_leader_kill_median", _compute_quantile(leader_kills, 0.5), "s"),
+        ("unavailable_after_leader_kill_max", _compute_quantile(leader_kills, 1), "s"),
         ("faults", len(run.faults), "faults"),
         ("faults_not_reached", len(run.unreached_faults), "faults"),
         ("faults_shown_to_bite", sum(fault.took_effect for fault in run.faults), "faults"),
         ("elections", len(list_elections(run)), "elections"),
     ]
-    return pd.DataFrame(figures, columns=["name", "value", "unit"])
+    return [Figure(name, None if value is None else float(value), unit) for name, value, unit in figures]
 
 
-def _round_unless_nan(value: float) -> float | None:
-    if math.isnan(value):
-        return None
-    return round(value, 3)
+def _compute_quantile(values: Sequence[float | None], quantile: float) -> float | None:
+    known = [value for value in values if value is not None]
+    return round(float(np.quantile(known, quantile)), 3) if known else None

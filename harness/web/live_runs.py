@@ -15,7 +15,8 @@ from splitbrain.harness.campaigns.failure_groups import (
     SUMMARY_FILE,
     read_basic_campaign_info,
 )
-from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex, RunIndexRow
+from splitbrain.harness.reports.index_row import RunIndexRow
+from splitbrain.harness.reports.run_index import UNFINISHED, RunIndex
 from splitbrain.harness.util.files import JSON_READ_ERRORS
 from splitbrain.harness.util.units import SECOND
 

@@ -11,10 +11,10 @@ import msgspec
 
 from splitbrain.harness.campaigns.history.nights import read_nights
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.index_row import RunIndexRow
 from splitbrain.harness.reports.run_index import (
     FILTER_FIELDS,
     UNFINISHED,
-    RunIndexRow,
     build_filter_dropdowns,
     count_outcomes,
     find_night_pages,

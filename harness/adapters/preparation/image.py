@@ -7,9 +7,8 @@ from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
-from requests.exceptions import RequestException
-
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice
+from splitbrain.harness.containers import sdk
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.containers.images import Image, resolve_image_id, run_in_image
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
@@ -81,5 +80,5 @@ def run_in_store_image(image: str, argv: tuple[str, ...], timeout_seconds: float
     try:
         with contextlib.closing(connect_to_engine()) as engine:
             return run_in_image(engine, image, arguments, timeout_seconds, program)
-    except RequestException:
+    except sdk.RequestException:
         return ""

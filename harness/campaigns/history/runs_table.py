@@ -9,7 +9,8 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from splitbrain.harness.reports.run_index import RunIndex, build_runs_table, sort_runs_table
+from splitbrain.harness.reports.index_table import build_runs_table
+from splitbrain.harness.reports.run_index import OUTCOME_ORDER, RunIndex
 
 
 def runs(results: str | Path = "results", *, every_seed: bool = False) -> pd.DataFrame:
@@ -51,4 +52,11 @@ def _add_seeds_of_nights(folders: pa.Table, results: Path) -> pa.Table:
         seeds = seeds.set_column(SEED_SCHEMA.get_field_index(name), name, column)
     others = others.append_column("simulated_seconds", pa.nulls(len(others), pa.float64()))
     others = others.append_column("combination", pa.repeat("", len(others)))
-    return sort_runs_table(pa.concat_tables([seeds, others]))
+    return _sort_runs_table(pa.concat_tables([seeds, others]))
+
+
+def _sort_runs_table(table: pa.Table) -> pa.Table:
+    """Puts failures first. Seeds without a folder have no time of their own, so the runs of a night stay together."""
+    rank = pc.index_in(table["outcome"], pa.array([str(outcome) for outcome in OUTCOME_ORDER]))
+    keys = [("rank", "ascending"), ("campaign", "descending"), ("name", "descending"), ("seed", "ascending")]
+    return table.append_column("rank", rank).sort_by(keys).drop_columns("rank")

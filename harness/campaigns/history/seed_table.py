@@ -22,7 +22,9 @@ from splitbrain.harness.campaigns.tallies import CampaignResults
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.diagnosis.conditions import omit_secret_settings
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.run_index import RUN_SCHEMA, RunIndexRow, add_run_details, format_start_time
+from splitbrain.harness.reports.index_row import RunIndexRow
+from splitbrain.harness.reports.index_table import RUN_SCHEMA
+from splitbrain.harness.reports.run_index import add_run_details, format_start_time
 from splitbrain.harness.util.files import write_atomically
 
 SEED_TABLE_FILE = "runs.parquet"

@@ -12,7 +12,7 @@ from jsonschema import ValidationError
 
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.templates import _html_environment
+from splitbrain.harness.reports.template_engine import get_html_environment
 from tests.support.source_tree import ROOT
 
 
@@ -33,7 +33,7 @@ def test_templates_load_from_a_whole_cache_and_without_a_torn_or_unwritable_one(
 ) -> None:
     def is_compiled(cache: Path) -> bool:
         monkeypatch.setenv("XDG_CACHE_HOME", str(cache))
-        environment = _html_environment.__wrapped__()
+        environment = get_html_environment.__wrapped__()
         with patch.object(environment, "compile", wraps=environment.compile) as compile_template:
             environment.get_template("counterexample.html")
         return compile_template.called

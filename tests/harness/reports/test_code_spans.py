@@ -6,14 +6,14 @@ import pytest
 
 from splitbrain.harness.reports.animation.page import write_run_animation_page
 from splitbrain.harness.reports.run_report import write_report
-from splitbrain.harness.reports.templates import _html_environment
+from splitbrain.harness.reports.template_engine import get_html_environment
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run
 
 
 def render_fact(line: str, css_class: str) -> str:
     source = '{% from "overview.html" import fact %}{{ fact("Label", [line], css_class) }}'
-    return _html_environment().from_string(source).render(line=line, css_class=css_class)
+    return get_html_environment().from_string(source).render(line=line, css_class=css_class)
 
 
 def test_story_shows_names_as_escaped_code() -> None:

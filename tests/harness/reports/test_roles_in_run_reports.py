@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import msgspec
+import pandas as pd
 import pytest
 
 from splitbrain.harness.commands import show
@@ -17,7 +18,7 @@ from splitbrain.harness.reports.causes.story import tell_story
 from splitbrain.harness.reports.counterexample import describe_faults_and_leader_at_violation
 from splitbrain.harness.reports.run_loader import list_elections, read_run
 from splitbrain.harness.reports.run_report import render_report, write_report
-from splitbrain.harness.reports.tables import build_unavailability_table
+from splitbrain.harness.reports.tables import list_write_outages
 from splitbrain.harness.reports.text.outcome import explain_outcome
 from splitbrain.harness.topology import RoleLayout
 from splitbrain.harness.util.units import SECOND
@@ -86,7 +87,7 @@ def test_outage_after_a_leader_kill_does_not_end_with_a_write_in_another_shard(t
     operations = [*make_stale_read("west2", "west1"), (2.1, 2.11, "write", 3, 3, "east2")]
     kill = ("kill", "kill", {"nodes": ["west1"]}, 2.0, 2.9)
     elections = [(0, "west1", 1), (0, "east1", 1), (1.5, "east2", 2)]
-    table = build_unavailability_table(read_sharded_run(tmp_path, elections, operations, faults=[kill]))
+    table = pd.DataFrame(list_write_outages(read_sharded_run(tmp_path, elections, operations, faults=[kill])))
     assert table[table["kind"] == "leader-kill"][["node", "end_s"]].to_numpy().tolist() == [["west1", 3.01]]
 
 

@@ -14,7 +14,8 @@ import pandas as pd
 import pytest
 
 from splitbrain.harness.reports import run_index
-from splitbrain.harness.reports.run_index import RunIndexRow, write_run_index_page
+from splitbrain.harness.reports.index_row import RunIndexRow
+from splitbrain.harness.reports.run_index import write_run_index_page
 from tests.support.harness.run_file_edits import update_json_file
 
 EARLIER_RUN = "20261124T101500.000Z-local-current-1"

@@ -16,7 +16,7 @@ from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.tables import (
     OPERATION_COLUMNS,
-    build_unavailability_table,
+    list_write_outages,
     write_csv_and_parquet_tables,
 )
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -148,7 +148,7 @@ def test_unavailability_lasts_from_a_leader_kill_to_the_next_acknowledged_write(
             tmp_path, events, faults=kills, cluster=[make_election_event("n1", 1, 0), make_election_event("n2", 2, 1.6)]
         )
     )
-    table = build_unavailability_table(run)
+    table = pd.DataFrame(list_write_outages(run))
     assert table[table["kind"] == "leader-kill"][["fault", "node", "seconds"]].to_numpy().tolist() == [
         ["kill-1", "n1", 0.7]
     ]
@@ -158,7 +158,7 @@ def test_unavailability_lasts_from_a_leader_kill_to_the_next_acknowledged_write(
 @pytest.mark.parametrize("f", ["write", "take"])
 def test_store_that_never_acknowledges_again_has_the_longest_gap(tmp_path: Path, f: str) -> None:
     events = [*make_operation_events(0, f, 100, 110), *make_operation_events(1, f, 9000, 9400, "info")]
-    table = build_unavailability_table(read_run(write_minimal_run(tmp_path, events)))
+    table = pd.DataFrame(list_write_outages(read_run(write_minimal_run(tmp_path, events))))
     assert table["seconds"].tolist() == [8.89]
 
 
