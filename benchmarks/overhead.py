@@ -49,7 +49,7 @@ KIND_BY_COMMAND = {
     b"netns.network_namespace_daemon": Kind.NETWORK,
     b"proxy.tcp_proxy_daemon": Kind.NETWORK,
     b"splitbrain.checker": Kind.CHECKERS,
-    b"streaming_check": Kind.CHECKERS,
+    b"harness.driver.streaming": Kind.CHECKERS,
     # The same programs in release 0.2.0.
     b"first_process.py": Kind.LAUNCHERS,
     b"client_server": Kind.CLIENTS,
@@ -175,8 +175,12 @@ def compare(current: Measurement, earlier: Measurement, revision: str) -> list[F
 
     overhead: list[Kind] = [kind for kind in Kind if kind != Kind.NODES]
     rates = [measurement.operations / measurement.tested_seconds for measurement in (current, earlier)]
+    per_operation = [
+        each.cpu_ms_per_tested_second(overhead) / rate for each, rate in zip((current, earlier), rates, strict=True)
+    ]
     return [
         Figure("wall time with the cluster under test", current.tested_percent, "%", earlier.tested_percent, revision),
+        Figure("Splitbrain's CPU time per operation", per_operation[0], "ms", per_operation[1], revision),
         cpu_figure("Splitbrain's CPU time per second of testing", overhead),
         *(cpu_figure(f"of which {kind}", [kind]) for kind in overhead),
         cpu_figure("the nodes' CPU time per second of testing", [Kind.NODES]),

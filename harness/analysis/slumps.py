@@ -35,6 +35,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.service import Event, Reply, Service, ServiceLog, find_most_frequent_error
@@ -68,6 +69,7 @@ class Share(NamedTuple):
     def fraction(self) -> float:
         return self.answered / max(1, self.total)
 
+    @lru_cache(maxsize=1024)  # noqa: B019 - The loop asks about the same streaks and slumps after every event.
     def is_below(self, usual: Share, chance: float = CHANCE) -> bool:
         """Returns whether this share is lower than `usual` beyond chance, by Fisher's exact test."""
         hits, tries = zip(self._cap(), usual._cap(), strict=True)

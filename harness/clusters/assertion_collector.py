@@ -26,6 +26,7 @@ from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.process.ledger import temp_folder_prefix
 
 POLL_SECONDS = 0.05
+IDLE_POLL_SECONDS = 0.25  # until a node has written something: most stores lack the SDK
 # For each node. A store that puts values into its messages has no end of properties.
 MAX_PROPERTIES = {**dict.fromkeys(PropertyState, 5_000), PropertyState.BROKEN: 100}
 # A default ACL of rw- for the owner, the group and others. It overrules the umask of a node that runs as another user.
@@ -43,6 +44,7 @@ class _NodeAssertions:
         self._seen: set[int] = set()  # hashes, since names may be long
         self._counts = Counter[PropertyState]()
         self._repeats = RepeatFilter()
+        self.has_output = False
 
     def detach_output(self) -> None:
         """Leaves the reading to `collect`, so that a restart does not wait for it."""
@@ -58,6 +60,7 @@ class _NodeAssertions:
             current = self._current = self._current or LocalOutput.open(self.output_path)
         try:
             for output in filter(None, (*finished, current)):
+                self.has_output = True
                 for lines in output.read_lines(is_final=output is not current):
                     if self._repeats.has_news(lines):
                         self._keep_new(lines, max(0, now() - output.age_ns))
@@ -122,8 +125,10 @@ class AssertionCollector:
 
     def _collect_until_closed(self) -> None:
         try:
-            while not self._closing.wait(POLL_SECONDS):
+            has_output = False
+            while not self._closing.wait(POLL_SECONDS if has_output else IDLE_POLL_SECONDS):
                 self._collect()
+                has_output = any(node.has_output for node in list(self._nodes.values()))
         except BaseException as error:  # noqa: BLE001 - The main loop raises the error.
             self._on_error(error)
 

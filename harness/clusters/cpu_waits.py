@@ -19,6 +19,7 @@ from typing import Any
 import psutil
 
 from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
+from splitbrain.harness.process.proc_files import read_proc_file
 from splitbrain.harness.record.subjects import CpuWait
 from splitbrain.harness.util.units import SECOND
 
@@ -100,5 +101,6 @@ def _read_waits_ns(pid: int) -> Iterator[tuple[int, int]]:
     """Yields each thread with its total wait. A thread may end at any moment, and some kernels do not count."""
     with suppress(OSError):
         for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208 - pathlib is slow, and a node has many threads
-            with suppress(OSError), open(f"/proc/{pid}/task/{thread}/schedstat", "rb", buffering=0) as file:
-                yield from ((int(thread), int(wait_ns)) for wait_ns in file.read().split()[1:2])
+            with suppress(OSError):
+                fields = read_proc_file(f"{pid}/task/{thread}/schedstat").split()
+                yield from ((int(thread), int(wait_ns)) for wait_ns in fields[1:2])

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import re
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
-SHARED_KILOBYTES = re.compile(rb"RssShmem:\s*(\d+)")  # psutil has only the sum of this and the mapped files.
+from splitbrain.harness.process.proc_files import read_proc_file
+
+SHARED_KILOBYTES = re.compile(rb"\nRssShmem:\s*(\d+)")
+THREAD_COUNT = re.compile(rb"\nThreads:\s*(\d+)")
 # The JVM and .NET size their heaps by the machine, and collect garbage only when they are full.
 LAZY_COLLECTOR_THREADS = frozenset({b"VM Thread", b".NET Finalizer"})
 
@@ -26,14 +31,15 @@ class ProcessUsage(NamedTuple):
 
 
 def measure_processes(pids: Collection[int]) -> ProcessUsage:
+    """Reads /proc itself: psutil would read twice as many files, and still lacks the shared memory."""
     private_bytes = shared_bytes = threads = 0
     for pid in pids:
-        with suppress(psutil.Error, OSError):
-            process = psutil.Process(pid)
-            memory = process.memory_info()
-            private_bytes += memory.rss - memory.shared
-            shared_bytes += 1024 * sum(map(int, SHARED_KILOBYTES.findall(Path(f"/proc/{pid}/status").read_bytes())))
-            threads += process.num_threads()
+        with suppress(OSError):
+            _, resident_pages, shared_pages, *_ = read_proc_file(f"{pid}/statm").split()
+            status = read_proc_file(f"{pid}/status")
+            private_bytes += (int(resident_pages) - int(shared_pages)) * mmap.PAGESIZE
+            shared_bytes += 1024 * sum(map(int, SHARED_KILOBYTES.findall(status)))
+            threads += sum(map(int, THREAD_COUNT.findall(status)))
     return ProcessUsage(private_bytes, shared_bytes, threads)
 
 
@@ -54,18 +60,18 @@ def measure_memory_files(pids: Collection[int]) -> dict[str, int]:
     """Returns, by device, the bytes in each tmpfs that the node has and the machine has not, such as its /dev/shm."""
     if not pids:
         return {}
-    process = Path("/proc", str(min(pids)))
-    bytes_by_device = {}
+    pid, bytes_by_device = min(pids), {}
     with suppress(OSError):
-        mounts = _list_tmpfs_mounts(process)
-        for device in mounts.keys() - _list_tmpfs_mounts(Path("/proc/self")).keys():
+        mounts = _parse_tmpfs_mounts(read_proc_file(f"{pid}/mountinfo"))
+        for device in mounts.keys() - _parse_tmpfs_mounts(read_proc_file("self/mountinfo")).keys():
             with suppress(OSError):
-                bytes_by_device[device] = shutil.disk_usage(f"{process}/root{mounts[device]}").used
+                bytes_by_device[device] = shutil.disk_usage(f"/proc/{pid}/root{mounts[device]}").used
     return bytes_by_device
 
 
-def _list_tmpfs_mounts(process: Path) -> dict[str, str]:
-    rows = (line.split() for line in os.fsdecode((process / "mountinfo").read_bytes()).splitlines())
+@lru_cache(maxsize=64)  # Mounts seldom change.
+def _parse_tmpfs_mounts(mountinfo: bytes) -> Mapping[str, str]:
+    rows = (line.split() for line in os.fsdecode(mountinfo).splitlines())
     visible = {row[4]: row for row in rows}  # A later mount hides an earlier one.
     return {row[2]: path for path, row in visible.items() if row[-3] == "tmpfs"}
 

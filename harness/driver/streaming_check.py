@@ -8,18 +8,24 @@ verdict always comes from checking the whole history after the run.
 from __future__ import annotations
 
 import contextlib
+import importlib
 import json
 import os
-import shutil
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Collection, Iterable
+from functools import partial
+from io import FileIO
 from pathlib import Path
 from typing import Any
 
 from splitbrain.checker import rules
 from splitbrain.checker.history import OK, EventPairer
+from splitbrain.checker.scheduling.worker_pool import can_fork
 from splitbrain.harness.diagnosis.failure import may_turn_out_as
+from splitbrain.harness.process.forked_child import run_module_main, start_forked_child
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariant_checker import evaluate_response_invariant
 from splitbrain.workloads.invariant_evaluation import InvariantError
@@ -27,15 +33,68 @@ from splitbrain.workloads.invariants import InvariantWorkload
 
 CHECKER_MODULE = "splitbrain.harness.driver.streaming_check_process"
 PIPE_CAPACITY_BYTES = 1 << 16
+# The loop asks for violations after every event, but the checker looks at the history only four times a second.
+READ_INTERVAL_SECONDS = 0.02
+
+
+class CheckerProcess:
+    """Starts the process, which then waits for `begin`. It never outlives the harness.
+
+    Create it before the threads of a run. It is then forked, which saves importing the checker for each run.
+    """
+
+    def __init__(self) -> None:
+        (input_fd, request_fd), (ending_fd, output_fd) = os.pipe(), os.pipe()
+        self._requests, self.endings = FileIO(request_fd, "w"), FileIO(ending_fd)
+        os.set_blocking(ending_fd, False)
+        self._process: subprocess.Popen[bytes] | None = None
+        with FileIO(input_fd), FileIO(output_fd, "w"), FileIO(os.devnull, "w") as devnull:
+            if can_fork():
+                main = partial(run_module_main, importlib.import_module(CHECKER_MODULE))
+                self._pid = start_forked_child(main, (input_fd, output_fd, devnull.fileno()))
+                return
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", CHECKER_MODULE],
+                env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},  # Otherwise numpy would start idle threads that spin.
+                stdin=input_fd,
+                stdout=output_fd,
+                stderr=devnull,
+                start_new_session=True,  # Ctrl-C must reach only the harness, which then kills the checker.
+            )
+
+    def begin(self, history: Path, workloads: Iterable[str]) -> None:
+        models = {name: (WORKLOADS[name].model, dict(WORKLOADS[name].options)) for name in workloads}
+        with contextlib.suppress(BrokenPipeError):  # The end of `endings` shows that the process has died.
+            self._requests.write(f"{json.dumps([str(history), os.getpid(), models])}\n".encode())
+
+    def close(self) -> None:
+        """Kills the process. May be called twice."""
+        if self.endings.closed:
+            return
+        self._requests.close()
+        self.endings.close()
+        if self._process:
+            self._process.kill()
+            self._process.wait()
+        else:
+            with contextlib.suppress(ProcessLookupError, ChildProcessError):  # if SIGCHLD is ignored
+                os.kill(self._pid, signal.SIGKILL)
+                os.waitpid(self._pid, 0)
 
 
 class StreamingChecks:
-    """Runs the checker process, which never outlives the harness.
+    """Follows the checks of a run, and closes their `process` at its end. By default it starts one.
 
     An anomaly that may get one of the `marked` signatures does not count, and ends the check of its workload.
     """
 
-    def __init__(self, history: Path, workloads: Iterable[str], marked: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        history: Path,
+        workloads: Iterable[str],
+        marked: Collection[str] = (),
+        process: CheckerProcess | None = None,
+    ) -> None:
         self._marked = marked
         self._searched: list[str] = []  # the workloads of the process
         self._rules: dict[str, str | None] = {}  # of those whose check has ended; None if without an anomaly
@@ -46,16 +105,20 @@ class StreamingChecks:
                 self._searched.append(workload)
             elif not self._may_be_marked(rules.BROKEN_INVARIANT):
                 self._invariant_monitors.append(InvariantMonitor(history, declaration))
-        self._process = _start_checker_process(history, self._searched) if self._searched else None
+        self._next_read_seconds = 0.0
+        self._process = process or CheckerProcess()
+        self._process.begin(history, self._searched)
 
     def has_found_violation(self) -> bool:
-        self._read_endings()
+        if (now_seconds := time.monotonic()) >= self._next_read_seconds:
+            self._next_read_seconds = now_seconds + READ_INTERVAL_SECONDS
+            self._read_endings()
         return self._has_violation or any(monitor.has_found_violation() for monitor in self._invariant_monitors)
 
     def _read_endings(self) -> None:
-        if self._process is None or self._process.stdout is None or self._process.stdout.closed:
+        if self._process.endings.closed:
             return
-        lines: bytes | None = self._process.stdout.read(PIPE_CAPACITY_BYTES)
+        lines: bytes | None = self._process.endings.read(PIPE_CAPACITY_BYTES)
         if lines == b"":  # The process has exited. None would mean that it has written nothing new.
             self._rules = dict.fromkeys(self._searched) | self._rules
         for workload, rule in map(json.loads, (lines or b"").splitlines()):
@@ -73,9 +136,7 @@ class StreamingChecks:
     def close(self) -> list[str]:
         """Kills the checker process. Returns the workloads whose check had already crashed."""
         unchecked_workloads = self.workloads_with_dead_checker()
-        if self._process is not None:
-            with self._process:  # closes the pipe and waits
-                self._process.kill()
+        self._process.close()
         return unchecked_workloads
 
 
@@ -107,23 +168,3 @@ class InvariantMonitor:
             lines = [line for line in file if line.endswith(b"\n")]
         self._offset += sum(map(len, lines))
         return [json.loads(line) for line in lines]
-
-
-def _start_checker_process(history: Path, workloads: Iterable[str]) -> subprocess.Popen[bytes]:
-    models = {name: (WORKLOADS[name].model, dict(WORKLOADS[name].options)) for name in workloads}
-    command = [sys.executable, "-P", "-m", CHECKER_MODULE, str(history), str(os.getpid()), json.dumps(models)]
-    if shutil.which("nice"):
-        # The checker runs at low priority, so that it does not slow down the nodes and clients.
-        command = ["nice", "-n", "10", *command]
-    process = subprocess.Popen(
-        command,
-        bufsize=0,
-        env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},  # Otherwise numpy would start idle threads that spin.
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        start_new_session=True,  # Ctrl-C must reach only the harness, which then kills the checker.
-    )
-    assert process.stdout is not None
-    os.set_blocking(process.stdout.fileno(), False)
-    return process

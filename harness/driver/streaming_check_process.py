@@ -1,9 +1,9 @@
 """The process that checks the workloads of a run while its history grows, for `streaming_check.py`.
 
-Starting Python and importing the checker cost more than checking a run, so all workloads share one process, and with it
-one budget of memory. Each has a thread, so that a long search in one does not hold up the others.
+All workloads share one process, and with it one budget of memory. Each has a thread, so that a long search in one does
+not hold up the others.
 
-The arguments are the path of the history, the pid of the harness, and JSON that maps each workload to its model and
+The process reads one line of JSON: the path of the history, the pid of the harness, and each workload's model and
 that model's options. When the check of a workload ends, the process prints `[workload, rule]`. The rule is that of the
 anomaly, "" for an anomaly without one, and null if no anomaly was found.
 """
@@ -39,13 +39,19 @@ def follow_workload(options: FollowOptions, model_name: str, model_options: dict
 
 
 def main() -> None:
-    history, parent_pid, models = sys.argv[1:]
-    die_with_parent(int(parent_pid))
-    output_fd = os.dup(sys.stdout.fileno())
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # A user's model may print.
+    os.nice(10)  # The check must not slow down the nodes and clients.
+    output_fd = os.dup(1)
+    os.dup2(2, 1)  # A user's model may print.
+    # After a fork, the streams of Python may belong to descriptors that are closed by now.
+    sys.stdout = sys.stderr = os.fdopen(2, "w", encoding="utf-8", errors="replace")
+    with os.fdopen(0, "rb", closefd=False) as requests:
+        if not (request := requests.readline()):
+            return
+    history, parent_pid, models = json.loads(request)
+    die_with_parent(parent_pid)
     threads = []
-    for workload, (model_name, model_options) in json.loads(models).items():
-        options = FollowOptions(Path(history), None, workload, idle_seconds=math.inf, parent_pid=int(parent_pid))
+    for workload, (model_name, model_options) in models.items():
+        options = FollowOptions(Path(history), None, workload, idle_seconds=math.inf, parent_pid=parent_pid)
         threads.append(threading.Thread(target=follow_workload, args=(options, model_name, model_options, output_fd)))
         threads[-1].start()
     for thread in threads:

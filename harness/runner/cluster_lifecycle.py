@@ -34,7 +34,7 @@ from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
 from splitbrain.harness.driver.loop import create_run_loop_state
 from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.driver.streaming_check import StreamingChecks
+from splitbrain.harness.driver.streaming_check import CheckerProcess, StreamingChecks
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase
 from splitbrain.harness.faults.catalog import find_write_fault_ids, parse_fault_type_from_name
 from splitbrain.harness.record.fault_history import encode_fault_step
@@ -146,6 +146,7 @@ def run_scenario_on_cluster(
     open_session = SESSION_OPENERS.get(plan.cluster, ExternalSession)
     fault_types = {*log.faults.types, *_list_possible_fault_types(log, search_history)}
     failed_start: str | None = None
+    checker = CheckerProcess() if plan.stop_at_violation or log.expected.stops_at_anomaly else None
     monitor = HostMonitor()
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
@@ -163,8 +164,8 @@ def run_scenario_on_cluster(
             )
             loop.before_load = partial(_prepare_for_load, scenario, session, folder)
             loop.may_add_faults = search_history is not None
-            if plan.stop_at_violation or log.expected.stops_at_anomaly:
-                streaming_checks = _start_streaming_checks(plan, folder, log.expected.marked_signatures)
+            if checker:
+                streaming_checks = _start_streaming_checks(plan, folder, log.expected.marked_signatures, checker)
                 loop.has_found_violation = streaming_checks.has_found_violation
             session.run_test(loop)
     except KeyboardInterrupt:
@@ -177,9 +178,10 @@ def run_scenario_on_cluster(
             _record_run_error(log, folder.path, error)
     finally:
         log.machine.was_disk_full = is_disk_nearly_full(folder.path)  # Closing the cluster frees space.
-        if streaming_checks is not None:
-            for workload in streaming_checks.close():
-                progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
+        for workload in streaming_checks.close() if streaming_checks else ():
+            progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
+        if checker:
+            checker.close()
         ended_ns = time.monotonic_ns()
         if session is not None:
             _close_cluster(session, log)
@@ -315,14 +317,16 @@ def _drop_unsupported_chaos_faults(
         log.add_infrastructure_error("none of the faults of this run works here")
 
 
-def _start_streaming_checks(plan: Plan, folder: RunFolder, marked: tuple[str, ...]) -> StreamingChecks:
+def _start_streaming_checks(
+    plan: Plan, folder: RunFolder, marked: tuple[str, ...], process: CheckerProcess
+) -> StreamingChecks:
     # While the run is in progress, check only the guarantees that must hold at all times, such as linearizability.
     # Under weaker consistency, a stale read may be legal during faults, so it is no reason to stop the run.
     always_required = {LINEARIZABLE, INVARIANTS_HOLD, *list_model_guarantees()}
     workloads = [
         name for name in plan.workloads if get_required_consistency_model(name, plan.promises) in always_required
     ]
-    return StreamingChecks(folder.path / "history.jsonl", workloads, () if plan.stop_at_violation else marked)
+    return StreamingChecks(folder.path / "history.jsonl", workloads, () if plan.stop_at_violation else marked, process)
 
 
 def _prepare_for_load(scenario: Scenario, session: ClusterSession, folder: RunFolder) -> None:
