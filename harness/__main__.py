@@ -320,7 +320,7 @@ def _handle_global_options(
     if not version:
         return
     # This import is slow, and most commands do not need it.
-    from splitbrain.harness.adapters.builtin.builds import read_git_revision_and_dirty_flag
+    from splitbrain.harness.adapters.builtin.project import read_git_revision_and_dirty_flag
 
     working_tree = read_git_revision_and_dirty_flag()
     text = f"{PROGRAM_NAME} {VERSION}"

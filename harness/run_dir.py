@@ -28,6 +28,7 @@ MIB = 2**20
 MIN_FREE_BYTES = 200 * MIB
 NEARLY_FULL_BYTES = MIN_FREE_BYTES // 2
 CAMPAIGN_SUMMARY_FILE = "findings.json"  # A campaign writes it beside its runs when it ends.
+VISUALISER_FILE = "visualiser.html"
 RUN_FOLDER_NAME = re.compile(r"\d{8}T\d{6}")
 DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 import pytest
 
 from splitbrain.harness.__main__ import COMMANDS
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from tests.support.source_tree import (
     DEVELOPMENT_FOLDERS,
     PACKAGES,

@@ -32,7 +32,8 @@ import msgspec
 
 from splitbrain.harness.adapter_check.conformance import AdapterCheckResult, ClusterOpener, run_adapter_check
 from splitbrain.harness.adapter_check.step_catalog import CheckStep, list_steps_before_run
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, PreparedAdapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.config.user_workloads import workload_source_file
 from splitbrain.harness.util.files import write_atomically

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.analysis.crash_signatures import name_crash
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Alias, Finding

@@ -50,7 +50,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.broken_properties import check_properties, describe_excused_properties
 from splitbrain.harness.analysis.caveats import list_caveats, list_caveats_for_any_outcome

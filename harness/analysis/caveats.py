@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from splitbrain.checker import Verdict
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.durability import describe_untested_durability
 from splitbrain.harness.analysis.missed_cuts import describe_idle_cuts

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.crash_signatures import name_crash, name_exit
 from splitbrain.harness.diagnosis.lowered import SkippedCheck

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.clients.responders import CONTACTED_KEY
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.analysis.history_findings import correct_responding_nodes
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
 from splitbrain.harness.cluster import Edge

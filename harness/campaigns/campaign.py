@@ -25,7 +25,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, BrokenNodeError, hash_source_files
+from splitbrain.harness.adapters.builtin.builds import BrokenNodeError, hash_source_files
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.adapters.catalog import CodeUnderTest, inspect_code_under_test
 from splitbrain.harness.adapters.preparation.git_builds import BuildError
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
@@ -41,7 +42,7 @@ from splitbrain.harness.campaigns.compare.paired_runs import (
     parse_performance_limits,
     validate_builds_and_make_run_plan,
 )
-from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
+from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
 from splitbrain.harness.campaigns.experiments import (
     add_violations_of_experiments,
@@ -72,6 +73,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.build_command import limit_builds
 from splitbrain.harness.run_dir import ResultsWriteError, create_results_dir, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import is_terminating

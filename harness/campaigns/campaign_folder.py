@@ -13,8 +13,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.builds import read_git_revision_and_dirty_flag
-from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
+from splitbrain.harness.adapters.builtin.project import read_git_revision_and_dirty_flag
+from splitbrain.harness.campaigns.config import Campaign
 from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
 from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.campaigns.progress_journal import (
@@ -24,6 +24,7 @@ from splitbrain.harness.campaigns.progress_journal import (
     write_campaign_metadata,
 )
 from splitbrain.harness.run_dir import create_unique_folder
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode, lock_folder
 from splitbrain.harness.util.program_name import VERSION

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import difflib
 import re
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
-import durationpy
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.text_files import read_user_text, read_user_toml
 
@@ -104,20 +103,6 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     tolerate: NonNegativeInt | str | None = None  # runs without a verdict; see `harness/runner/classification.py`
     bisect: bool = True  # whether a night looks for the commits of its failures and slowdowns
     recheck: bool = True  # whether a night with a time budget replays the failures that are not gone yet
-
-
-def parse_duration_seconds(text: str, option: str) -> float:
-    """Converts a duration such as 90s, 10m, 1h30m or 1d to seconds. An empty string gives 0.
-
-    Raises `UsageError` if the text is not a positive duration. `option` is the option's name for that error message.
-    """
-    if not text:
-        return 0.0
-    with suppress(durationpy.DurationError):
-        seconds: float = durationpy.from_str(re.sub(r"\s+(?=[a-z])", "", text.strip())).total_seconds()
-        if seconds > 0:
-            return seconds
-    raise UsageError(f"{option} must be like 90s, 10m or 1h30m, not {text!r}")
 
 
 def read_campaign(path: Path) -> Campaign:

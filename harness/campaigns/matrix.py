@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.config import Campaign, Matrix, parse_duration_seconds, read_campaign
+from splitbrain.harness.campaigns.config import Campaign, Matrix, read_campaign
 from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_resolution import resolve_spec
@@ -39,6 +39,7 @@ from splitbrain.harness.migrations.plans import find_moved_adapter
 from splitbrain.harness.migrations.regressions import was_added_by_keep
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.revision_simulator import is_build_from_other_git_revision
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.secrets.references import hide_secrets_in_options
 

@@ -34,8 +34,8 @@ from itertools import chain, repeat
 from typing import NamedTuple
 
 import msgspec
+import scipy
 from msgspec.structs import replace
-from scipy.special import betaincinv
 
 from splitbrain.harness.campaigns.sightings import Target, TargetSighting
 from splitbrain.harness.defaults import DEFAULT_BUILD
@@ -319,4 +319,4 @@ def _has_risen(usual: UsualRate, now: UsualRate) -> bool:
 
 def _find_lower_bound(hits: int, tries: int) -> float:
     """Returns the rate at which so many hits or more have the probability `BOUND_LEVEL`, by Clopper and Pearson."""
-    return float(betaincinv(hits, tries - hits + 1, BOUND_LEVEL)) if hits else 0.0
+    return float(scipy.special.betaincinv(hits, tries - hits + 1, BOUND_LEVEL)) if hits else 0.0

@@ -13,9 +13,8 @@ from pathlib import Path
 
 import msgspec
 import numpy as np
+import scipy
 from msgspec.structs import replace
-from scipy.cluster.hierarchy import fcluster, linkage
-from scipy.spatial.distance import pdist
 
 from splitbrain.checker import rules
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
@@ -543,5 +542,6 @@ def group_failures_by_similar_symptoms(failures: Sequence[Mapping[str, int]]) ->
         return [0] * len(failures)
     signatures = sorted({signature for counts in failures for signature in counts})
     matrix = np.array([[counts.get(signature, 0) for signature in signatures] for counts in failures], dtype=float)
-    clusters = fcluster(linkage(pdist(matrix, "cosine"), "average"), MAX_DISTANCE_WITHIN_CAUSE, "distance")
+    tree = scipy.cluster.hierarchy.linkage(scipy.spatial.distance.pdist(matrix, "cosine"), "average")
+    clusters = scipy.cluster.hierarchy.fcluster(tree, MAX_DISTANCE_WITHIN_CAUSE, "distance")
     return [int(cluster) for cluster in clusters]

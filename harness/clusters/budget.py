@@ -16,6 +16,7 @@ from splitbrain.harness.util.errors import UsageError
 
 # The rest is for the user's other programs, and for what a node takes between two looks of the watchdog.
 USABLE_SHARE = 0.8
+MIN_CORES_PER_JOB = 0.5
 HARNESS_BYTES = 200 * MEGABYTE
 MIN_BUDGETS = {Resource.MEMORY: 100 * MEGABYTE, Resource.DISK: 20 * MEGABYTE, Resource.PROCESSES: 100}
 MAX_PROCESSES = 20_000  # A machine is unusable long before it reaches the kernel's default limits.

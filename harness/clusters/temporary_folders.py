@@ -18,7 +18,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork

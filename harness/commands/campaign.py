@@ -19,7 +19,7 @@ from splitbrain.harness.campaigns.campaign_outcome import (
     list_new_symptoms,
     summarize_failure_groups,
 )
-from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
+from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.executors.local_process_pool import WorkerPool
 from splitbrain.harness.campaigns.failure_groups import GroupSummary
@@ -52,6 +52,7 @@ from splitbrain.harness.reports.coverage.properties import format_property_lines
 from splitbrain.harness.reports.coverage.summary import describe_avoidance, format_fault_coverage_headline
 from splitbrain.harness.reports.run_index import find_index_page
 from splitbrain.harness.run_dir import ResultsWriteError, relative_to_cwd
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter

@@ -16,7 +16,8 @@ from rich.markup import escape
 from rich.table import Table
 
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_and_set_up_adapter, find_missing_programs
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, find_missing_programs
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.crash_stacks import TURNED_OFF, CrashStacks
 from splitbrain.harness.clusters.real_cluster import RealCluster

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import psutil
 
-from splitbrain.harness.campaigns.executors.local_process_pool import MIN_CORES_PER_JOB
+from splitbrain.harness.clusters.budget import MIN_CORES_PER_JOB
 from splitbrain.harness.clusters.cpu_waits import split_cpu_times
 
 MAX_UTILIZATION = 0.75  # Starts and checks need more than a run's average.

@@ -9,8 +9,9 @@ from rich.table import Column, Table
 
 from splitbrain.checker import MODELS
 from splitbrain.harness.adapters.builtin.builds import list_planted_bugs
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_and_set_up_adapter
+from splitbrain.harness.adapters.catalog import find_and_set_up_adapter
 from splitbrain.harness.adapters.protocol_clients.base import NOT_IN_CLIENT
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.campaigns.bug_detection_stats import (
     COLUMN_HEADINGS,
     format_bug_detection_row,

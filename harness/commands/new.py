@@ -6,7 +6,7 @@ import re
 import shlex
 from pathlib import Path
 
-from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
+from splitbrain.harness.adapters.shipped import ADAPTERS_FOLDER
 from splitbrain.harness.commands.declarations.new import NewArgs
 from splitbrain.harness.commands.new_compose_adapter import DEFAULT_COMPOSE_ADAPTER_NAME, write_compose_adapter
 from splitbrain.harness.commands.new_protocol_adapter import write_protocol_adapter

@@ -13,14 +13,11 @@ from multiprocessing.connection import Connection, Pipe
 from typing import NamedTuple
 
 from splitbrain.checker.scheduling.machine_limits import describe_machine_limits, measure_cpu_quota
-from splitbrain.harness.campaigns.executors.local_process_pool import (
-    MIN_CORES_PER_JOB,
-    LocalProcessPool,
-    make_failed_job_result,
-)
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, make_failed_job_result
 from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.campaigns.recovery import recover_killed_run
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.clusters.budget import MIN_CORES_PER_JOB
 from splitbrain.harness.commands.seed_series import SeedSeries
 from splitbrain.harness.config.plan import make_plan
 from splitbrain.harness.diagnosis.findings import format_outcome_counts

@@ -20,7 +20,8 @@ import msgspec
 import typer
 from rich.markup import escape
 
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
+from splitbrain.harness.adapters.catalog import find_missing_programs
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.declarations.repeat import RepeatArgs
 from splitbrain.harness.commands.terminal_output import (

@@ -21,7 +21,6 @@ from splitbrain.harness.reports.run_report import write_counterexample, write_re
 from splitbrain.harness.reports.stored_run import read_stored_run
 from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import find_run_folder
-from splitbrain.harness.runner.reanalysis import reanalyze_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
@@ -55,6 +54,8 @@ def regenerate_run_report(args: ReportArgs) -> None:
 def _print_reanalysis(folder: Path, trusted: list[Path], *, as_json: bool) -> str:
     """Returns the new outcome."""
     try:
+        from splitbrain.harness.runner.reanalysis import reanalyze_run  # It imports the whole analysis.
+
         result = reanalyze_run(folder, print_notice, trusted)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error

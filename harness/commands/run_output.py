@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from rich.markup import escape
-from rich.table import Column, Table
 
 from splitbrain.harness.analysis.role_faults import describe_roles_missed_by_faults
+from splitbrain.harness.commands.overview_output import print_next_steps, print_overview
 from splitbrain.harness.commands.terminal_output import (
     make_stdout_console,
     print_client_errors,
     print_lines_with_label,
-    print_plain,
     print_verdict,
 )
 from splitbrain.harness.config.spec import ADAPTER_CHECK_SKIPPED_WARNING
@@ -27,23 +25,15 @@ from splitbrain.harness.diagnosis.findings import (
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.coverage.properties import format_property_lines, summarize_properties
 from splitbrain.harness.reports.coverage.summary import format_fault_coverage_lines
-from splitbrain.harness.reports.overview.picture_text import format_picture
-from splitbrain.harness.reports.overview.summary import Overview, build_overview
+from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.run_report import VISUALISER_FILE
-from splitbrain.harness.reports.statements import format_statements_for_terminal
 from splitbrain.harness.reports.text.findings import format_finding_for_terminal
 from splitbrain.harness.reports.text.outcome import describe_longest_pause
 from splitbrain.harness.runner.classification import decide_unmarked_outcome
 from splitbrain.harness.runner.run_result import RunResult, count_faults_in_conclusive_runs, summarize_caveats
-from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
-from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 
 MAX_PRINTED_FINDINGS = 6
-PICTURE_INDENT = "    "
-MAX_FRAMES = 8
-MAX_PICTURE_WIDTH = 120
 
 
 def exit_status_for_runs(records: Sequence[RunResult]) -> int:
@@ -68,31 +58,6 @@ def print_run_result(
             status = PROPERTY_STATUS_LABELS[consensus_property.holds]
             print_lines_with_label(status, f"{consensus_property.name}: {consensus_property.evidence}")
     print_next_steps(Path(record.run), overview.commands if overview else {"again": record.command})
-
-
-def print_overview(overview: Overview) -> None:
-    print_verdict(Outcome.VIOLATION, overview.headline, overview.details)
-    print_lines_with_label("conditions", *overview.cause)
-    if rule := overview.rule:
-        print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
-    if overview.story and overview.story.nodes:
-        print_lines_with_label("look at", ", ".join(overview.story.nodes))
-    print_lines_with_label("before it", *overview.opening)
-    print_lines_with_label("story", *overview.events)
-    print_lines_with_label("log", *overview.log_lines)
-    for crash in overview.crashes[:1]:
-        rest = ["... (the report has all frames)"] if len(crash.stack) > MAX_FRAMES else []
-        print_lines_with_label("stack", f"of {crash.node}, innermost first:", *crash.stack[:MAX_FRAMES], *rest)
-    print_lines_with_label("statements", *format_statements_for_terminal(overview.statements))
-    print_lines_with_label("also", *overview.other_violations)
-    print_lines_with_label("caution", *overview.cautions)
-    if overview.picture:
-        console = make_stdout_console()
-        width = min(console.width, MAX_PICTURE_WIDTH) if console.is_terminal else MAX_PICTURE_WIDTH
-        print_plain()
-        for line in format_picture(overview.picture, width - len(PICTURE_INDENT)):
-            print_plain(PICTURE_INDENT + line)
-        print_plain()
 
 
 def _print_statistics(record: RunResult, *, with_coverage: bool, with_limits: bool) -> None:
@@ -145,42 +110,3 @@ def print_findings(outcome: Outcome, findings: Sequence[Finding]) -> None:
     if len(findings) > MAX_PRINTED_FINDINGS:
         details.append(f"and {format_count(len(findings) - MAX_PRINTED_FINDINGS, 'more reason')}, in run.json")
     print_verdict(outcome, headline, details)
-
-
-def print_next_steps(folder: Path, commands: Mapping[str, str]) -> None:
-    """Prints the pages of a run, and commands with their labels."""
-    page = folder / "report.html"
-    if page.is_file():
-        print_lines_with_label("report", str(page))
-    else:
-        print_lines_with_label("report", f"not written; try {shlex.join([PROGRAM, 'report', str(folder)])}")
-    if (visualiser := folder / VISUALISER_FILE).is_file():
-        print_lines_with_label("visualiser", str(visualiser))
-    for label, command in commands.items():
-        print_lines_with_label(label, command)
-
-
-def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
-    """Prints how many of the Raft corner cases that the simulator tracks were reached in these runs.
-
-    With `list_probes`, also prints a table that shows how often each case occurred.
-    """
-    rows = build_coverage_table_rows(coverage)
-    hit_rows = [row for row in rows if row.hits]
-    summary = f"{len(hit_rows)} of {len(rows)} situations of the protocol were reached"
-    if not list_probes:
-        print_lines_with_label("coverage", f"{summary}; --situations lists them")
-        return
-    print_lines_with_label("coverage", summary)
-    columns = Column("situation"), Column("runs", justify="right"), Column("times", justify="right"), Column("")
-    table = Table(*columns, box=None, pad_edge=False, padding=(0, 2, 0, 0))
-    for row in hit_rows:
-        table.add_row(row.name, str(row.runs), str(row.hits), f"[dim]{escape(row.description)}[/]")
-    for row in rows:
-        if not row.hits:
-            table.add_row(
-                f"[yellow]{row.name}[/]", "", "[yellow]never reached[/]", f"[dim]{escape(row.description)}[/]"
-            )
-    make_stdout_console().print(table)
-    states = format_count(len(coverage.states), "abstract state")
-    print_plain(f"{states}, {format_count(len(coverage.transitions), 'transition')} between them")

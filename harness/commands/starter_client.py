@@ -7,8 +7,8 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
 from splitbrain.harness.adapters.client_program.templates import CLIENT_TEMPLATES
+from splitbrain.harness.adapters.shipped import ADAPTERS_FOLDER
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
 TEMPLATES_FOLDER = ADAPTERS_FOLDER / "skeleton" / "clients"

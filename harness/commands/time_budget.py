@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from splitbrain.harness.campaigns.config import parse_duration_seconds
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 
 

@@ -11,8 +11,7 @@ from splitbrain.harness.commands.terminal_output import (
     print_plain,
 )
 from splitbrain.harness.reports.animation.page import write_run_animation_page
-from splitbrain.harness.reports.run_report import VISUALISER_FILE
-from splitbrain.harness.run_dir import find_run_folder
+from splitbrain.harness.run_dir import VISUALISER_FILE, find_run_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 

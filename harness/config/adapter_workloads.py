@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_adapter
+from splitbrain.harness.adapters.catalog import find_adapter
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.spec import copy_spec_with_workloads
 from splitbrain.harness.config.user_workloads import (

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.config.spec import CHAOS, FAULT_NAMES_BY_KIND
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,

@@ -87,7 +87,7 @@ class RunSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     options: tuple[str, ...] = ()
     # A second build of the store. The `version` fault upgrades or downgrades nodes to this build.
     other_build: str = ""
-    # The store under test: a name from `harness/adapters/catalog.py`, or the path of an adapter.
+    # The store under test: a name from `harness/adapters/shipped.py`, or the path of an adapter.
     system: str = BUILTIN
     out: str = DEFAULT_RESULTS_FOLDER
     # The subfolder of `out` in which the run is saved. A campaign sets this to its own folder.

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.util.errors import UsageError
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.cluster import Cluster, NodeEvent, StartupError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.event_kinds import EventKind

@@ -52,7 +52,6 @@ from splitbrain.harness.runner.real_cluster_session import (
     choose_cluster_start_function,
     start_local_or_docker_cluster,
 )
-from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession
 from splitbrain.harness.search.allowed_faults import allowed_variants_by_fault_type, list_avoided_fault_types
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.follow_ups import prepare_follow_ups
@@ -63,10 +62,17 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
 from splitbrain.workloads.invariant_checker import INVARIANTS_HOLD
 
+
+def _start_simulated_cluster(inputs: SessionInputs) -> ClusterSession:
+    from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession  # It is slow to import.
+
+    return SimulatedClusterSession(inputs)
+
+
 SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
     "local": start_local_or_docker_cluster,
     "docker": start_local_or_docker_cluster,
-    "sim": SimulatedClusterSession,
+    "sim": _start_simulated_cluster,
 }
 """Maps a value of `--cluster` to the function that starts such a cluster.
 

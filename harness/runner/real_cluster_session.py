@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -11,8 +12,6 @@ from splitbrain.harness.adapter_check.conformance import ClusterOpener
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, IoUringRefusedError
-from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
-from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.host_clock import HostClockMonitor
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.rare_effects import RareEffectDetector
@@ -26,7 +25,14 @@ from splitbrain.harness.record.node_logs import record_log_positions, record_shu
 from splitbrain.harness.runner.cluster_session import SessionInputs
 from splitbrain.harness.runner.late_exits import record_late_exits
 
-CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
+
+def _open_docker_cluster(**arguments: Any) -> RealCluster:
+    from splitbrain.harness.clusters.docker_cluster import open_docker_cluster  # Most runs need no containers.
+
+    return open_docker_cluster(**arguments)
+
+
+CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": _open_docker_cluster}
 """Maps each kind of cluster for which Splitbrain starts real nodes to the function that starts the nodes."""
 UNCHECKED_IN_ORDERED = "not checked in `ordered`: the parts of responses in docs/ordered.md, such as counts of groups"
 FAILED_NODES_FOLDER = "nodes-without-io-uring"
@@ -34,7 +40,11 @@ FAILED_NODES_FOLDER = "nodes-without-io-uring"
 
 def choose_cluster_start_function(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:
     """Returns the function that starts a cluster of real nodes. A Compose project always runs in Docker."""
-    return open_compose_cluster if adapter.deployment else CLUSTER_OPENERS[cluster]
+    if not adapter.deployment:
+        return CLUSTER_OPENERS[cluster]
+    from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
+
+    return open_compose_cluster
 
 
 class RealClusterSession:

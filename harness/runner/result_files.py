@@ -1,4 +1,7 @@
-"""Writes the results of an analyzed run into its folder: the checks, the outcome, the scenario, tables and reports."""
+"""Writes the results of an analyzed run into its folder: the checks, the outcome, the scenario, tables and reports.
+
+The pages and the simulator are imported where they are used, since many runs need neither.
+"""
 
 from __future__ import annotations
 
@@ -23,21 +26,13 @@ from splitbrain.harness.event_kinds import EventKind
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.record.fault_history import build_fault_schedule_for_replay
 from splitbrain.harness.record.run_log import RunLog
-from splitbrain.harness.reports.animation.page import write_run_animation_page
 from splitbrain.harness.reports.counterexample import find_violating_operation
-from splitbrain.harness.reports.message_diagram import merge_network_message_logs
-from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, MIB, RunFolder
 from splitbrain.harness.run_pruning import LEFT_OUT_FILE, prune_node_files
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.harness.runner.run_result import RunResult, make_run_result_from_analysis
 from splitbrain.harness.search.fault_coverage import SearchCoverage
-from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
-from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.sim.trace import TraceRecorder
 from splitbrain.harness.simenv.host import StepObserver
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter
@@ -192,6 +187,10 @@ def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: Progre
 
     An error during this second simulation does not change the run's outcome.
     """
+    from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
+    from splitbrain.harness.sim.run import simulate
+    from splitbrain.harness.sim.trace import TraceRecorder
+
     progress.print_message("running it again to record every message")
     trace = TraceRecorder(StepObserver() if scenario.black_box else InvariantChecker())
     message = "the messages could not be written; the run itself is complete"
@@ -204,6 +203,12 @@ def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: Progre
 def _write_tables_and_reports(
     folder: RunFolder, run_json: dict[str, Any], analysis: RunAnalysis, progress: ProgressReporter
 ) -> None:
+    from splitbrain.harness.reports.animation.page import write_run_animation_page
+    from splitbrain.harness.reports.message_diagram import merge_network_message_logs
+    from splitbrain.harness.reports.run_index import write_run_index_page
+    from splitbrain.harness.reports.run_report import write_counterexample, write_report
+    from splitbrain.harness.reports.tables import write_csv_and_parquet_tables
+
     outcome = analysis.outcome
     progress.print_message(f"the outcome is {outcome}; writing tables and report")
     message = f"the report could not be written; try again: {_report_command(folder)}"

@@ -19,11 +19,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import (
-    LOADED_REVISION_VARIABLE,
-    PROJECT_ROOT,
-    resolve_build,
-)
+from splitbrain.harness.adapters.builtin.builds import LOADED_REVISION_VARIABLE, resolve_build
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.cluster import ClusterError, cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command

@@ -16,8 +16,9 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
+from splitbrain.harness.adapters.catalog import find_missing_programs
 from splitbrain.harness.adapters.preparation.sbin_path import add_sbin_to_path
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.docker_compose_cli import find_compose_command
 from splitbrain.harness.outcome import Check

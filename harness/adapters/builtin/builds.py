@@ -27,8 +27,13 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.adapters.builtin.project import (
+    NODE_FOLDERS,
+    PROJECT_ROOT,
+    open_project_repository,
+    read_git_revision_and_dirty_flag,
+)
 from splitbrain.harness.adapters.preparation.git.checkout import BorrowingClone
-from splitbrain.harness.adapters.preparation.git.repository import Repository
 from splitbrain.harness.adapters.preparation.image import (
     look_up_image_id,
     parse_image_build_option,
@@ -44,10 +49,7 @@ from splitbrain.raftnode.bugs import BUGS, Bug
 from splitbrain.raftnode.build import CURRENT
 from splitbrain.raftnode.messages import Limits
 
-PROJECT_ROOT = Path(__file__).resolve().parents[3]
 BUILD_KINDS = (CURRENT.name, "git", "bug", "image")
-# For `--build git:REV`, these folders are extracted from the revision: the node's code and its pinned libraries.
-NODE_FOLDERS = ("raftnode", "requirements")
 # The harness can test old revisions of the node, as long as it supports their command line, HTTP API and event format.
 # These are the supported versions of each, newest last. The node-to-node protocol and the disk format are not listed,
 # because all nodes of a run use the same code.
@@ -169,16 +171,6 @@ def build_node_launch_settings(build_name: str, settings: Mapping[str, Any]) -> 
         "source": str(build.source or ""),
         "facts": build.facts,
     }
-
-
-def open_project_repository() -> Repository:
-    """Returns Splitbrain's own git repository.
-
-    Its top level must be Splitbrain's own folder. If Splitbrain is installed inside a user's project, git would
-    otherwise find that project's repository in a parent folder.
-    """
-    advice = "for the built-in store, use ./splitbrain in a clone; for your own store, add --system"
-    return Repository(PROJECT_ROOT, "Splitbrain", must_be_top_level=True, advice=advice)
 
 
 def resolve_build(text: str, cluster: str) -> NodeBuild:
@@ -317,17 +309,6 @@ def add_raft_settings_to_command_line(build: NodeBuild, limits: Limits) -> NodeB
     options = ("--limits", ",".join(f"{name}={str(value).lower()}" for name, value in changed.items()))
     argv = (*build.argv, *options) if build.argv else ()
     return msgspec.structs.replace(build, argv=argv, node_options=(*build.node_options, *options))
-
-
-def read_git_revision_and_dirty_flag() -> dict[str, Any]:
-    """Returns the git `revision` of Splitbrain's sources, and whether they have uncommitted changes (`dirty`).
-
-    Both values are None if the sources are not a git clone, or git is not installed.
-    """
-    if shutil.which("git") is None or open_project_repository().explain_missing_clone():
-        return {"revision": None, "dirty": None}
-    state = open_project_repository().describe_working_tree(NODE_FOLDERS)
-    return {"revision": state.get("revision"), "dirty": state.get("dirty")}
 
 
 def _unpack_commit(commit: str, paths: list[str], folder: Path) -> None:

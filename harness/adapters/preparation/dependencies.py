@@ -22,7 +22,6 @@ from collections.abc import Callable
 from importlib.metadata import distributions
 from pathlib import Path
 
-from splitbrain.harness.adapters.preparation.installed_libraries import find_installed_libraries
 from splitbrain.harness.adapters.preparation.protocol_libraries import list_protocol_libraries
 from splitbrain.harness.adapters.protocol_clients.catalog import PROTOCOL_BY_LIBRARY
 from splitbrain.harness.bootstrap import extract_error_line, find_package_installers
@@ -72,6 +71,8 @@ def read_library_versions(file: Path, folder: str) -> dict[str, str]:
     """Returns the version of each library that `install_adapter_libraries` has provided in `folder`."""
     if not folder:
         return {}
+    from splitbrain.harness.adapters.preparation.installed_libraries import find_installed_libraries
+
     libraries = find_installed_libraries(_list_dependencies(file)) or distributions(path=[folder])
     return dict(sorted((library.name, library.version) for library in libraries))
 
@@ -87,6 +88,8 @@ def install_libraries(dependencies: list[str], needed_by: str, print_message: Lo
     """
     if not dependencies:
         return ""
+    from splitbrain.harness.adapters.preparation.installed_libraries import find_installed_libraries
+
     if installed := find_installed_libraries(dependencies):
         return str(installed[0].locate_file(""))
     locks = [LOCKS_FOLDER / LOCK_BY_LIBRARY[each] for each in dependencies if each in LOCK_BY_LIBRARY]

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.catalog import get_store_specific_checks
+from splitbrain.harness.adapters.shipped import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
 from splitbrain.harness.analysis.aliases import add_exit_aliases
 from splitbrain.harness.analysis.crash_signatures import add_crash_details, name_exit, name_gist, name_site

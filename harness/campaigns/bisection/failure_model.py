@@ -32,8 +32,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import numpy as np
+import scipy
 from numpy.typing import NDArray
-from scipy import special
 
 from splitbrain.harness.campaigns.bisection.failure_evidence import Tally
 from splitbrain.harness.campaigns.bisection.search import Probabilities, normalize, sum_log_likelihoods
@@ -73,7 +73,7 @@ class FailureModel:
             self._good_rates = np.full(2 * len(FAILURE_RATES), NEVER)
             case_priors = np.outer([1 - VARYING_RATE_PRIOR, VARYING_RATE_PRIOR], rate_priors).ravel()
         distances = np.subtract.outer(np.log(FAILURE_RATES), np.log(FAILURE_RATES)) / np.log(VARYING_RATE_FACTOR)
-        self._scatter = special.softmax(-(distances**2) / 2, axis=0)  # P(own rate i | common rate j)
+        self._scatter = scipy.special.softmax(-(distances**2) / 2, axis=0)  # P(own rate i | common rate j)
         self._case_log_priors = np.log(case_priors)
 
     def compute_log_likelihoods(self, tallies: Sequence[Tally]) -> NDArray[np.float64]:
@@ -164,5 +164,5 @@ def _compute_log_likelihoods(counts: Counts, rates: NDArray[np.float64]) -> NDAr
 
 def _weigh_entropy(rows: Probabilities) -> NDArray[np.float64]:
     """Returns the entropy of each row once it is normalized, times its sum."""
-    weighted: NDArray[np.float64] = special.entr(rows).sum(axis=1) - special.entr(rows.sum(axis=1))
+    weighted: NDArray[np.float64] = scipy.special.entr(rows).sum(axis=1) - scipy.special.entr(rows.sum(axis=1))
     return weighted

@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from itertools import groupby
 from typing import NamedTuple
 
-from scipy.special import betainc
+import scipy
 
 from splitbrain.harness.campaigns.sightings import GroupStatus
 from splitbrain.harness.util.stats import wilson_interval
@@ -67,4 +67,4 @@ def _compute_chance(bad: BuildRuns, clean: BuildRuns) -> float:
 
     This is the binomial test for two rates, which stays fast with millions of simulated runs.
     """
-    return float(betainc(bad.failed, clean.failed + 1, bad.judged / (bad.judged + clean.judged)))
+    return float(scipy.special.betainc(bad.failed, clean.failed + 1, bad.judged / (bad.judged + clean.judged)))

@@ -31,8 +31,8 @@ from functools import lru_cache
 from typing import NamedTuple
 
 import numpy as np
+import scipy
 from numpy.typing import NDArray
-from scipy import special
 
 from splitbrain.harness.campaigns.bisection.search import Probabilities, normalize, sum_log_likelihoods
 from splitbrain.harness.campaigns.compare.comparison_result import MIN_REAL_CLUSTER_SPREAD
@@ -90,6 +90,6 @@ def _compute_log_likelihoods(values: NDArray[np.float64], levels: NDArray[np.flo
 
 
 def _allow_own_level(if_usual: NDArray[np.float64], by_distance: NDArray[np.float64]) -> NDArray[np.float64]:
-    if_own = special.logsumexp(by_distance + DISTANCE_LOG_PRIORS, axis=1, keepdims=True)
+    if_own = scipy.special.logsumexp(by_distance + DISTANCE_LOG_PRIORS, axis=1, keepdims=True)
     mixed: NDArray[np.float64] = np.logaddexp(if_usual + np.log(1 - OWN_LEVEL_PRIOR), if_own + np.log(OWN_LEVEL_PRIOR))
     return mixed

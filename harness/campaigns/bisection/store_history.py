@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.build_identity import SHORT_HASH_LENGTH
-from splitbrain.harness.adapters.builtin.builds import NODE_FOLDERS
+from splitbrain.harness.adapters.builtin.project import NODE_FOLDERS
 from splitbrain.harness.adapters.catalog import find_store_repository
 from splitbrain.harness.adapters.preparation.git_builds import WHOLE_FOLDER, Repository
 from splitbrain.harness.campaigns.bisection.record import CommitEvidence

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 import msgspec
 import numpy as np
+import scipy
 from numpy.typing import NDArray
-from scipy import special
 
 from splitbrain.harness.util.stats import Estimate
 
@@ -63,11 +63,11 @@ def estimate_paired_ratio(
     if estimate.low is None:
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
-    standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
+    standard_errors_needed = scipy.special.stdtrit(count - 1, 1 - alpha / 2) + scipy.special.stdtrit(count - 1, POWER)
     # Estimate the true standard deviation. That of a small sample is usually too low, so scale it up by a chi-squared
     # factor. The result is equally likely to be too high or too low. It is still only an estimate, so `min_detectable`
     # is approximate too.
-    spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
+    spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / scipy.special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)
 
@@ -80,7 +80,7 @@ def estimate_pairs_to_exclude(ratio: Ratio, bound: float, alpha: float) -> int |
     if not (ratio.value and ratio.low and ratio.high):
         return None
     counts = np.arange(ratio.pairs, max(ratio.pairs, MAX_ESTIMATED_PAIRS) + 1)
-    widths = special.stdtrit(counts - 1, 1 - alpha / 2) / np.sqrt(counts)
+    widths = scipy.special.stdtrit(counts - 1, 1 - alpha / 2) / np.sqrt(counts)
     margins = math.log(ratio.high / ratio.low) / 2 * widths / widths[0]
     enough = counts[margins < abs(math.log(ratio.value / bound))]
     return int(enough[0]) if len(enough) else None
@@ -99,7 +99,7 @@ def _estimate_from_logarithms(logarithms: NDArray[np.float64], alpha: float, min
     if count == 1:
         return Estimate(math.exp(mean))
     standard_error = max(min_spread, float(np.std(logarithms, ddof=1))) / math.sqrt(count)
-    margin = special.stdtrit(count - 1, 1 - alpha / 2) * standard_error
+    margin = scipy.special.stdtrit(count - 1, 1 - alpha / 2) * standard_error
     return Estimate(math.exp(mean), _exp_with_clamping(mean - margin), _exp_with_clamping(mean + margin))
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 import numpy as np
-import pandas as pd
 
 from splitbrain.harness.analysis.review.slowdowns import measure_wait_ns
 from splitbrain.harness.campaigns.compare.metric_catalog import METRICS
@@ -21,6 +21,9 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION
 from splitbrain.workloads.generator import READS
+
+if TYPE_CHECKING:  # Every campaign imports this module, but only comparisons need pandas.
+    import pandas as pd
 
 KIBIBYTE = 1024
 # The length of the warm-up at the start of a run. Its operations are not measured, because caches are still cold and
@@ -39,6 +42,8 @@ class RunMetrics(msgspec.Struct, frozen=True):
 
 def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics:
     """Computes a run's performance metrics from its result files. If the cluster never started, each metric is NaN."""
+    import pandas as pd
+
     tables = Path(record.run) / "tables"
     metrics = {metric.key: math.nan for metric in METRICS}
     try:
@@ -117,6 +122,8 @@ def _resource_use_per_operation(
     folder: Path, operation_starts_ns: pd.Series[int], start_ns: float, end_ns: float
 ) -> tuple[float, float]:
     """Returns the nodes' combined CPU time (ms) and data written (KiB) per operation, during the given period."""
+    import pandas as pd
+
     events = [event for event in read_json_lines(folder / "cluster.jsonl") if event["kind"] == EventKind.RESOURCES]
     samples = pd.DataFrame(events, columns=["t", "node", "cpu_seconds", "written_bytes"])
     by_node = samples[samples["t"].between(start_ns, end_ns)].groupby("node")

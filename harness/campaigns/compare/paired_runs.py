@@ -13,6 +13,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
+import statistics
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -20,7 +21,6 @@ from itertools import chain
 from pathlib import Path
 
 import msgspec
-import pandas as pd
 from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import find_and_set_up_adapter, inspect_code_under_test
@@ -288,9 +288,10 @@ def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
     other build. So the result is the shortest turn in `COMPARISON_TURNS_MS` that is at least a few times the median
     latency. If none is long enough, the longest is used.
     """
-    latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
+    latencies_ms = [run.metrics["p50"] for _, run in pairs.runs if not math.isnan(run.metrics["p50"])]
+    latency_ms = statistics.median(latencies_ms or [0])
     for turn_ms in COMPARISON_TURNS_MS:
-        if math.isnan(latency_ms) or turn_ms >= MIN_OPERATIONS_PER_TURN * latency_ms:
+        if turn_ms >= MIN_OPERATIONS_PER_TURN * latency_ms:
             return turn_ms
     return COMPARISON_TURNS_MS[-1]
 

@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 import splitbrain
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.adapters.preparation.dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.local_process_pool import (

@@ -24,6 +24,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota, measure_memory_limit_bytes
+from splitbrain.harness.campaigns.executors.preloading import preload_run_modules
 from splitbrain.harness.campaigns.executors.usage_meter import Usage, UsageMeter
 from splitbrain.harness.campaigns.jobs import (
     Job,
@@ -33,7 +34,7 @@ from splitbrain.harness.campaigns.jobs import (
     run_job,
     summarize_run_for_campaign,
 )
-from splitbrain.harness.clusters.budget import SHARE, USABLE_SHARE
+from splitbrain.harness.clusters.budget import MIN_CORES_PER_JOB, SHARE, USABLE_SHARE
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome
@@ -43,7 +44,6 @@ from splitbrain.harness.runner.run_result import RunResult, make_interrupted_res
 from splitbrain.harness.util.signals import STOP_SIGNALS, reset_interrupts_after_fork
 from splitbrain.harness.util.text import escape_for_terminal
 
-MIN_CORES_PER_JOB = 0.5
 OVERCOMMIT_CORES = 0.25  # Parallel jobs may exceed the machine's CPU capacity by this many cores.
 POLL_TIMEOUT_SECONDS = 0.5
 JOB_TIMEOUT_MARGIN_SECONDS = 600.0
@@ -150,6 +150,7 @@ class LocalProcessPool(WorkerPool):
     def submit_job(self, job: Job) -> None:
         # Forking is faster than starting a new interpreter, which would have to import everything again. It is safe
         # here, because this process has only one thread.
+        preload_run_modules(job.plan.cluster)
         context = get_context("fork")
         read_end, write_end = context.Pipe(duplex=False)
         runner = partial(self._run_job_with_share, self._count_parallel_jobs(job))

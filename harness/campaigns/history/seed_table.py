@@ -24,6 +24,7 @@ from splitbrain.harness.diagnosis.conditions import omit_secret_settings
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.index_row import RunIndexRow
 from splitbrain.harness.reports.index_table import RUN_SCHEMA
+from splitbrain.harness.reports.parquet import build_table
 from splitbrain.harness.reports.run_index import add_run_details, format_start_time
 from splitbrain.harness.util.files import write_atomically
 
@@ -40,13 +41,13 @@ def write_seed_table(
     rows, content = _generate_rows(metadata, results, jobs), io.BytesIO()
     with pq.ParquetWriter(content, SEED_SCHEMA) as writer:
         while batch := list(islice(rows, ROWS_PER_BATCH)):
-            writer.write_table(pa.Table.from_pylist(batch, schema=SEED_SCHEMA))
+            writer.write_table(build_table(batch, SEED_SCHEMA))
     write_atomically(path, content.getvalue())
 
 
 def _generate_rows(
     metadata: CampaignMetadata, results: CampaignResults, jobs: Iterable[JobResult]
-) -> Iterator[dict[str, object]]:
+) -> Iterator[tuple[object, ...]]:
     builds, combinations = NightBuilds(metadata, results), name_combinations(metadata.cells)
     for result in jobs:
         if result.is_rerun:
@@ -55,11 +56,7 @@ def _generate_rows(
         for row in result.rows:
             name = row.run or results.rerun_folders.get((result.cell, row.seed), "")
             index_row = _make_index_row(results.folder, metadata.cells[result.cell], result, row, name, identity)
-            yield {
-                **msgspec.to_builtins(index_row),
-                "simulated_seconds": row.simulated_seconds,
-                "combination": combinations[result.cell],
-            }
+            yield *msgspec.structs.astuple(index_row), row.simulated_seconds, combinations[result.cell]
 
 
 def _make_index_row(

@@ -7,9 +7,9 @@ from pathlib import Path
 from splitbrain.harness.reports.animation.chapters import Walkthrough, build_step_by_step_animation
 from splitbrain.harness.reports.overview.summary import build_overview
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.templates import compress_json_for_page, render_html_page
 from splitbrain.harness.reports.text.outcome import get_recorded_run_outcome
+from splitbrain.harness.run_dir import VISUALISER_FILE
 from splitbrain.harness.util.files import write_atomically
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from splitbrain import stores, systems
-from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER, SHIPPED_ADAPTERS
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.harness.adapters.protocols.declaration import DECLARED_METHODS
+from splitbrain.harness.adapters.shipped import ADAPTERS_FOLDER, SHIPPED_ADAPTERS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 from tests.support.source_tree import ROOT

@@ -13,11 +13,8 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.api import Node
-from splitbrain.harness.adapters.catalog import (
-    SHIPPED_ADAPTERS,
-    PreparedAdapter,
-    find_and_set_up_adapter,
-)
+from splitbrain.harness.adapters.catalog import PreparedAdapter, find_and_set_up_adapter
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from splitbrain.harness.adapters.stores import ovsdb
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.fault_lifecycle_phases import FaultPhase

@@ -21,10 +21,10 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 
 from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, RolledBack, System
-from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
 from splitbrain.harness.adapters.declarations.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
+from splitbrain.harness.adapters.shipped import ADAPTERS_FOLDER
 from splitbrain.harness.adapters.stores import etcd, ovsdb
 from splitbrain.harness.nodes.crashes.log_scanner import scan_log
 from splitbrain.harness.util.errors import UsageError

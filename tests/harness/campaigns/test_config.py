@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
+from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.util.durations import parse_duration_seconds
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import expand_to_cells
 from tests.support.source_tree import ROOT

@@ -11,7 +11,7 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.adapters.catalog import REQUIRED_PACKAGES
+from splitbrain.harness.adapters.shipped import REQUIRED_PACKAGES
 from splitbrain.harness.commands import repeat
 from splitbrain.harness.commands.declarations.repeat import RepeatArgs
 from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_bug_report

@@ -8,7 +8,7 @@ from itertools import combinations
 
 import pytest
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.diagnosis.failure import Failure, Match, match_failure
 from splitbrain.harness.diagnosis.findings import FailedCheck, Finding, convert_violations_to_failure_records
 from splitbrain.harness.diagnosis.signatures import compute_violation_signatures

@@ -31,7 +31,7 @@ from splitbrain.harness.cluster import (
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import scenario
 from splitbrain.harness.record.run_log import create_empty_run_log
-from splitbrain.harness.reports import run_report
+from splitbrain.harness.reports import run_report, tables
 from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, find_run_folder
 from splitbrain.harness.runner import cluster_lifecycle, real_cluster_session, result_files
 from splitbrain.harness.runner.run import run_plan, run_scenario
@@ -618,7 +618,7 @@ def test_interrupt_after_the_load_keeps_the_results_so_far(
     def raise_interrupt(*_: Any, **_options: Any) -> None:
         raise KeyboardInterrupt
 
-    owner = {"close": cluster, "check": analyze, "write_csv_and_parquet_tables": result_files}[where]
+    owner = {"close": cluster, "check": analyze, "write_csv_and_parquet_tables": tables}[where]
     monkeypatch.setattr(owner, where, raise_interrupt)
     result = make_run(cluster, with_report=True)
     assert result.outcome == "inconclusive"
@@ -638,7 +638,7 @@ def test_interrupt_during_the_report_does_not_hide_a_violation(
 
     cluster = FakeCluster()
     cluster.respond = lose_all_updates
-    monkeypatch.setattr(result_files, "write_csv_and_parquet_tables", raise_interrupt)
+    monkeypatch.setattr(tables, "write_csv_and_parquet_tables", raise_interrupt)
     assert make_run(cluster, rate=LOW_RATE, recovery_seconds=1.0, with_report=True).outcome == "violation"
 
 

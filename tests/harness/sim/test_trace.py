@@ -13,7 +13,6 @@ import pytest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.runner import result_files
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.invariants.invariant_checker import InvariantChecker
 from splitbrain.harness.sim.run import simulate
@@ -82,7 +81,7 @@ def test_ctrl_c_while_the_trace_is_recorded_does_not_hide_the_violation(
         raise KeyboardInterrupt
 
     plan = make_failing_plan(tmp_path)
-    monkeypatch.setattr(result_files, "simulate", raise_keyboard_interrupt)
+    monkeypatch.setattr("splitbrain.harness.sim.run.simulate", raise_keyboard_interrupt)
     result = run_plan(plan, SilentProgress())
     assert result.outcome == Outcome.VIOLATION
     assert Check.INTERRUPTED in [finding.check for finding in result.findings]

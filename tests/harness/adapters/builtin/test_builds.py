@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from docker.errors import APIError, ImageNotFound
 
-from splitbrain.harness.adapters.builtin import builds
+from splitbrain.harness.adapters.builtin import builds, project
 from splitbrain.harness.adapters.builtin.builds import (
     EVENT_OPTIONS,
     SUPPORTED_FORMAT_VERSIONS,
@@ -28,6 +28,11 @@ else:
     print("{word}", sys.argv[1:])
 """
 SUPPORTED_FORMATS = '{"cli": 1, "http": 1, "events": 1, "wire": 9, "storage": 9}'
+
+
+def move_project(monkeypatch, root):
+    for module in (builds, project):
+        monkeypatch.setattr(module, "PROJECT_ROOT", root)
 
 
 def run_git(folder: Path, *arguments: str) -> str:
@@ -54,7 +59,7 @@ def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder.mkdir()
     run_git(folder, "init", "-q")
     commit_node(folder, "first")
-    monkeypatch.setattr(builds, "PROJECT_ROOT", folder)
+    move_project(monkeypatch, folder)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     return folder
 
@@ -84,7 +89,7 @@ def test_current_build_has_the_revision_and_digest_of_the_working_tree(tree: Pat
 
 def test_tree_without_git_still_has_a_digest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.copytree(ROOT / "raftnode", tmp_path / "raftnode")
-    monkeypatch.setattr(builds, "PROJECT_ROOT", tmp_path)
+    move_project(monkeypatch, tmp_path)
     metadata = resolve_build("current", "local").facts
     assert (metadata["revision"], metadata["dirty"]) == (None, None)
     assert len(metadata["digest"]) == 12
@@ -94,7 +99,7 @@ def test_repository_around_an_installation_is_ignored(tree: Path, monkeypatch: p
     """This is the case in the virtual environment of a user's project, whose revisions are unrelated to the node."""
     installed = tree / ".venv" / "lib" / "splitbrain"
     shutil.copytree(tree / "raftnode", installed / "raftnode")
-    monkeypatch.setattr(builds, "PROJECT_ROOT", installed)
+    move_project(monkeypatch, installed)
     metadata = resolve_build("current", "local").facts
     assert (metadata["revision"], metadata["dirty"]) == (None, None)
     with pytest.raises(UsageError, match=r"needs a git clone of Splitbrain.*it lies inside another repository"):
@@ -176,7 +181,7 @@ def test_shallow_clone_error_says_how_to_fetch_the_rest(
     commit_node(tree, "second")
     shallow = tmp_path / "shallow"
     run_git(tmp_path, "clone", "-q", "--depth", "1", f"file://{tree}", str(shallow))
-    monkeypatch.setattr(builds, "PROJECT_ROOT", shallow)
+    move_project(monkeypatch, shallow)
     assert run_node(resolve_build("git:HEAD", "local")) == "second []\n"
     with pytest.raises(UsageError, match=r"this clone is shallow.*git fetch --unshallow"):
         resolve_build("git:HEAD~1", "local")
@@ -189,14 +194,14 @@ def test_older_revisions_of_a_partial_clone_are_fetched_elsewhere(
     run_git(tree, "config", "uploadpack.allowFilter", "true")
     partial = tmp_path / "partial"
     run_git(tmp_path, "clone", "-q", "--filter=blob:none", f"file://{tree}", str(partial))
-    monkeypatch.setattr(builds, "PROJECT_ROOT", partial)
+    move_project(monkeypatch, partial)
     before = set(partial.rglob("*"))
     assert run_node(resolve_build("git:HEAD~1", "local")) == "first []\n"
     assert set(partial.rglob("*")) == before
 
 
 def test_git_build_outside_a_clone_is_a_usage_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(builds, "PROJECT_ROOT", tmp_path)
+    move_project(monkeypatch, tmp_path)
     with pytest.raises(UsageError, match=r"(?s)needs a git clone.*use \./splitbrain in a clone"):
         resolve_build("git:HEAD", "local")
 

@@ -18,7 +18,7 @@ from splitbrain.harness.adapters.loader import read_capabilities
 from splitbrain.harness.adapters.sql.dialect import READ_COMMITTED, SERIALIZABLE
 from splitbrain.harness.adapters.sql.varied import VariedSql
 from splitbrain.harness.cluster import OperationRequest
-from splitbrain.harness.commands.run_output import print_overview
+from splitbrain.harness.commands.overview_output import print_overview
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
