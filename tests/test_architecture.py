@@ -97,6 +97,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "leases.anomalies",
             "leases.tolerances",
             "scheduling.machine_limits",
+            "scheduling.worker_pool",
             "models.invariants.bank",
             "models.catalog",
             "models.counters",

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import msgspec
 
-from splitbrain.checker import Model, make_model
+from splitbrain.checker import Model
 from splitbrain.checker.user_models import is_model_file_path, load_model
 from splitbrain.workloads.adapter_checks import AdapterCheck, Script, UpdateProbe
 from splitbrain.workloads.generator import Binder, Generator, Op, is_read
@@ -169,6 +169,8 @@ class Workload(msgspec.Struct, frozen=True):
         """Creates the model that checks this workload's history."""
         if self.invariants is not None:
             return UserInvariants(self.invariants)
+        from splitbrain.checker import make_model  # It imports all models, which `show` does not need.
+
         if is_model_file_path(self.model):
             return load_model(self.model)
         return make_model(self.model, **self.options)

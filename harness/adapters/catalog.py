@@ -30,6 +30,7 @@ from splitbrain.harness.adapters.loader import (
     LoadResult,
     load_adapter_and_call_prepare,
 )
+from splitbrain.harness.adapters.loader_process import run_loader
 from splitbrain.harness.adapters.preparation.command_files import find_files_in_start_commands
 from splitbrain.harness.adapters.preparation.dependencies import (
     LogMessage,
@@ -402,21 +403,15 @@ def find_store_repository(
 
 def _load_in_subprocess(choice: AdapterChoice) -> LoadResult:
     """Loads and prepares an adapter in a subprocess, so that its code and libraries never run in the harness."""
-    process = subprocess.run(
-        [sys.executable, "-P", "-m", "splitbrain.harness.adapters.loader"],
-        input=msgspec.json.encode(choice),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE if list_known_secrets() else None,
-        check=False,
-    )
-    if process.stderr:
-        sys.stderr.write(mask_secrets(process.stderr.decode(errors="replace")))
-    if process.returncode not in {0, EXIT_USAGE_ERROR, EXIT_MAKE_ERROR} or not process.stdout:
-        raise ClusterError(f"the adapter {choice.file} ended the process that loads it (exit {process.returncode})")
-    result = msgspec.json.decode(process.stdout, type=LoadResult | str)
+    status, output, errors = run_loader(choice, captures_errors=bool(list_known_secrets()))
+    if errors:
+        sys.stderr.write(mask_secrets(errors.decode(errors="replace")))
+    if status not in {0, EXIT_USAGE_ERROR, EXIT_MAKE_ERROR} or not output:
+        raise ClusterError(f"the adapter {choice.file} ended the process that loads it (exit {status})")
+    result = msgspec.json.decode(output, type=LoadResult | str)
     if isinstance(result, LoadResult):
         return result
-    if process.returncode == EXIT_USAGE_ERROR:
+    if status == EXIT_USAGE_ERROR:
         raise UsageError(mask_secrets(result))
     error = ClusterError(mask_secrets(result))
-    raise blame_build(error, BuildStage.MAKE) if process.returncode == EXIT_MAKE_ERROR else error
+    raise blame_build(error, BuildStage.MAKE) if status == EXIT_MAKE_ERROR else error

@@ -1,7 +1,7 @@
 """Loads an adapter from its file, validates its attributes, and reports its capabilities.
 
-Run as a program, this module reads an `AdapterChoice` from standard input, and writes a `LoadResult` or an error
-message to standard output. It runs in the adapter's environment, so it uses only the standard library and msgspec.
+Its `main` reads an `AdapterChoice` from `loader_process.py`, and writes a `LoadResult` or an error message to standard
+output. It runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import inspect
 import os
 import queue
 import re
-import signal
 import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -53,6 +52,8 @@ from splitbrain.harness.adapters.source_lines import (
     format_error_with_location,
     locate_method_definition,
 )
+from splitbrain.harness.process.environment import replace_environment
+from splitbrain.harness.process.pdeathsig import die_with_parent
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology, generate_node_names
 from splitbrain.harness.util.build_blame import get_build_blame
 from splitbrain.harness.util.errors import UsageError
@@ -570,10 +571,12 @@ def _list_source_files(adapter_file: Path) -> list[str]:
 def main() -> int:
     """Loads and prepares the adapter in a thread, so that an adapter that hangs can be reported."""
     faulthandler.enable()  # If a native library crashes, the user then sees the stacks of all threads.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent process handles Ctrl-C.
+    die_with_parent(os.getppid())
     output = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Anything that the adapter prints goes to standard error, so that it cannot corrupt the result.
-    selected_adapter = msgspec.json.decode(sys.stdin.buffer.read(), type=AdapterChoice)
+    choice, environment, folder = msgspec.msgpack.decode(sys.stdin.buffer.read())
+    replace_environment(environment, folder)
+    selected_adapter = msgspec.json.decode(choice, type=AdapterChoice)
     path = Path(selected_adapter.file)
     # The loading thread puts two items into this queue: None once the adapter is imported, and then the `LoadResult`.
     # If the thread fails, its last item is an error message.
@@ -608,7 +611,3 @@ def main() -> int:
     output.write(msgspec.json.encode(result, enc_hook=str))
     output.flush()
     os._exit(exit_status)  # A normal exit would wait for any threads that the adapter has started.
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -111,8 +111,9 @@ def _list_strings(data: object) -> Iterator[str]:
 
 def find_entries(paths: Iterable[Path]) -> set[Path]:
     """Returns the entries of /tmp and /dev/shm that hold these paths, or the targets of their links."""
-    spellings = {Path(each) for path in paths for each in (os.path.normpath(path), os.path.realpath(path))}
-    return {each for path in spellings for each in (path, *path.parents) if each.parent in SHARED_FOLDERS}
+    spellings = {each for path in paths for each in (os.path.normpath(path), os.path.realpath(path))}
+    inside = (Path(each) for each in spellings if each.startswith(tuple(map(str, SHARED_FOLDERS))))  # Paths are slow.
+    return {each for path in inside for each in (path, *path.parents) if each.parent in SHARED_FOLDERS}
 
 
 def find_named_paths(texts: Iterable[str]) -> list[Path]:

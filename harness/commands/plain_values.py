@@ -27,20 +27,25 @@ def install_plain_conversion(parameters: list[Any]) -> list[Any]:
 def _override_conversion(parameter: Any) -> None:
     """Overrides the parameter's `process_value`, unless this release of typer describes its types in another way."""
     try:
-        annotation, is_ranged = parameter.type_descriptor.annotation, parameter.type_descriptor.is_ranged
+        annotation, info = parameter.type_descriptor.annotation, parameter.type_descriptor.parameter_info
+        low, high = info.min, info.max
     except AttributeError:
-        return
-    if is_ranged:
         return
 
     def process_value(context: Any, value: Any) -> Any:
         if value or not parameter.required:
             with suppress(_UnusualValueError):
                 converted = _convert_value(value, annotation)
+                _require_in_range(converted, low, high)
                 return parameter.callback(context, parameter, converted) if parameter.callback else converted
         return type(parameter).process_value(parameter, context, value)
 
     parameter.process_value = process_value
+
+
+def _require_in_range(number: Any, low: float | None, high: float | None) -> None:
+    if number is not None and ((low is not None and number < low) or (high is not None and number > high)):
+        raise _UnusualValueError
 
 
 def _convert_value(value: Any, annotation: Any) -> Any:

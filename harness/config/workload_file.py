@@ -8,7 +8,6 @@ from types import ModuleType
 
 from splitbrain.checker.user_models import load_user_module
 from splitbrain.harness.adapters.api import System
-from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.invariants import InvariantWorkload
 from splitbrain.workloads.workload import Workload
@@ -24,6 +23,8 @@ def import_workload_file(path: Path) -> ModuleType:
     The libraries come last on `sys.path`, so that they cannot replace those of the harness. Exceptions from the file
     propagate to the caller.
     """
+    from splitbrain.harness.adapters.preparation.dependencies import install_adapter_libraries  # It is slow to import.
+
     _forget_previous_file()
     known_paths, known_modules = set(sys.path), set(sys.modules)
     if libraries := install_adapter_libraries(path, lambda message: print(message, file=sys.stderr)):

@@ -19,7 +19,6 @@ from splitbrain.harness.holds.breakpoints import Breakpoints, ExecutableId
 from splitbrain.harness.holds.pacer import Pacer
 from splitbrain.harness.holds.tracee import Tracee, TraceState
 from splitbrain.harness.process.event_loop import EventLoop
-from splitbrain.harness.process.forked_child import run_module_main, start_forked_child
 from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, ReapingRpcServer, RpcCall, RpcReply
 from splitbrain.harness.stacks import patch_mailbox, ptrace
 from splitbrain.harness.util.units import SECOND
@@ -147,6 +146,9 @@ class TracerDaemon(ReapingRpcServer):
                 self._close_ended_traces()
                 return trace.take_report()
             case "fork", [module, exit_reply_id]:
+                # The fork server has imported this already, and the other users of this module need not.
+                from splitbrain.harness.process.forked_child import run_module_main, start_forked_child
+
                 pid = start_forked_child(partial(run_module_main, importlib.import_module(module)), fds)
                 self.exit_reply_ids_by_pid[pid] = exit_reply_id
                 return pid

@@ -1,4 +1,4 @@
-"""A server that forks each cluster's network daemon and disk daemons, to avoid starting a new Python for each one.
+"""A server that forks the adapter's loader and each cluster's daemons, to avoid starting a new Python for each one.
 
 Starting Python and importing a daemon's modules costs as much CPU time as running that daemon for several seconds. With
 this server, a series of runs pays that cost only once. The server has a single thread and keeps no state about any
@@ -17,15 +17,12 @@ from splitbrain.harness.process.rpc_server import RpcCall, RpcServer
 
 
 def _handle_fork_or_wait(call: RpcCall, fds: list[int]) -> int:
-    """Handles one RPC. "fork" starts a child and returns its pid. "wait" waits for a child and returns its status."""
+    """Handles one RPC. "fork" returns the pid of a child with `fds` as its streams, and "wait" a child's status."""
     if call.method == "wait":
         (pid,) = call.arguments
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     (module_name,) = call.arguments
-    control_fd, log_fd = fds
-    return start_forked_child(
-        partial(run_module_main, importlib.import_module(module_name)), (control_fd, log_fd, log_fd)
-    )
+    return start_forked_child(partial(run_module_main, importlib.import_module(module_name)), fds)
 
 
 if __name__ == "__main__":

@@ -29,8 +29,7 @@ class ForkServer:
     the linearizability checker from forking its workers, because forking is safe only in a single-threaded process.
     """
 
-    def __init__(self, error_log: IO[bytes]) -> None:
-        self._log_path = error_log.name
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._socket, server_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._socket.settimeout(REPLY_TIMEOUT_SECONDS)
@@ -38,8 +37,7 @@ class ForkServer:
             self.process = subprocess.Popen(
                 [sys.executable, "-P", "-m", FORK_SERVER_MODULE],
                 stdin=server_socket.fileno(),
-                stdout=error_log,
-                stderr=error_log,
+                stdout=subprocess.DEVNULL,
                 start_new_session=True,  # Ctrl-C at a terminal must reach only the harness.
             )
 
@@ -57,7 +55,7 @@ class ForkServer:
                 # and be mistaken for the reply to the next call.
                 self.close()
                 if isinstance(error, OSError | msgspec.DecodeError):
-                    raise HostError(f"the fork server does not respond; see {self._log_path}") from error
+                    raise HostError("the fork server does not respond") from error
                 raise
         if reply.error is not None:
             raise HostError(reply.error)
@@ -95,18 +93,22 @@ class SharedForkServer:
                     self._stop_server()
 
     def fork_daemon(self, module: str, control_fd: int, error_log: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
-        """Runs a module's `main` in a new process, with the socket `control_fd` as its standard input.
+        """Calls `fork_module` with the socket `control_fd` as the standard input."""
+        return self.fork_module(module, (control_fd, error_log.fileno(), error_log.fileno()))
+
+    def fork_module(self, module: str, stdio_fds: Sequence[int]) -> tuple[int, Callable[[], int | None]]:
+        """Runs a module's `main` in a new process, with these three standard streams.
 
         Returns `(pid, await_exit)`, or raises `HostError`. `await_exit()` waits for the process and returns its exit
         status, or None if the fork server has died.
 
-        The caller must call `await_exit` after the process has closed the socket. The fork server is kept running until
-        that call is made.
+        The caller must call `await_exit` after the process has closed its streams. The fork server is kept running
+        until then.
         """
         with ExitStack() as stack:
             stack.enter_context(self.keep_alive())
-            server = self._ensure_server_running(error_log)
-            pid = server.call_method("fork", module, [control_fd, error_log.fileno()])
+            server = self._ensure_server_running()
+            pid = server.call_method("fork", module, stdio_fds)
             server_reference = stack.pop_all()
 
         def await_exit() -> int | None:
@@ -116,7 +118,7 @@ class SharedForkServer:
 
         return pid, await_exit
 
-    def _ensure_server_running(self, error_log: IO[bytes]) -> ForkServer:
+    def _ensure_server_running(self) -> ForkServer:
         """Returns the fork server, and starts one if none is running.
 
         Replacing a dead server is harmless, because the daemons that it forked keep running without it.
@@ -124,7 +126,7 @@ class SharedForkServer:
         with self._lock:
             if self._server is None or self._server.process.poll() is not None:
                 self._stop_server()
-                self._server = ForkServer(error_log)
+                self._server = ForkServer()
             return self._server
 
     def _stop_server(self) -> None:

@@ -26,6 +26,7 @@ from typing import NoReturn
 
 from splitbrain.harness.adapters.clients import process
 from splitbrain.harness.process import node_init_process, seccomp_launcher
+from splitbrain.harness.process.environment import replace_environment
 from splitbrain.harness.process.rpc_server import format_os_error
 from splitbrain.harness.process.setns import check_libc_result, enter_netns
 from splitbrain.harness.stacks import crash_tracer  # noqa: F401 - Each init process would import it again.
@@ -85,10 +86,7 @@ def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], f
     if os.geteuid():
         header = ctypes.create_string_buffer(struct.pack("=Ii", _LINUX_CAPABILITY_VERSION_3, 0))
         check_libc_result(_libc.capset(header, NO_CAPABILITIES))
-    os.chdir(folder)
-    for name in os.environb.keys() - environment.keys():
-        del os.environb[name]
-    os.environb.update(environment.items() - os.environb.items())
+    replace_environment(environment, folder)
 
 
 def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:

@@ -184,10 +184,7 @@ def run_scenario_on_cluster(
             _record_run_error(log, folder.path, error)
     finally:
         log.machine.was_disk_full = is_disk_nearly_full(folder.path)  # Closing the cluster frees space.
-        for workload in streaming_checks.close() if streaming_checks else ():
-            progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
-        if checker:
-            checker.close()
+        _end_streaming_checks(streaming_checks, checker, progress)
         ended_ns = time.monotonic_ns()
         if session is not None:
             _close_cluster(session, log)
@@ -333,6 +330,16 @@ def _start_streaming_checks(
         name for name in plan.workloads if get_required_consistency_model(name, plan.promises) in always_required
     ]
     return StreamingChecks(folder.path / "history.jsonl", workloads, () if plan.stop_at_violation else marked, process)
+
+
+def _end_streaming_checks(
+    checks: StreamingChecks | None, process: CheckerProcess | None, progress: ProgressReporter
+) -> None:
+    """There is a process without checks if the cluster has not started."""
+    for workload in checks.close() if checks else ():
+        progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
+    if process:
+        process.close()
 
 
 def _prepare_for_load(scenario: Scenario, session: ClusterSession, folder: RunFolder) -> None:

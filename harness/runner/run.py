@@ -33,6 +33,7 @@ from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, count_c
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario, unroll_rounds
 from splitbrain.harness.faults.compound import sick_leader_scenarios
 from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.record.node_logs import record_log_rules
 from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.reports.stored_run import convert_run_json
@@ -70,6 +71,7 @@ ReportPolicy = bool | Literal["unless-pass"]
 """Says whether a run gets an HTML report, which takes seconds to generate."""
 
 
+@FORK_SERVER.keep_alive()  # from the loading of the adapter to the last daemon
 def run_plan(
     spec: RunSpec,
     progress: ProgressReporter,

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.checker import History, check
+from splitbrain.checker import History
 from splitbrain.workloads.adapter_checks import CheckClient, CheckFindings, UpdateProbe
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.ordered.generator import OrderedGenerator, classify_request, list_final_requests
@@ -25,7 +25,8 @@ ADVICE = "Compare the method with its description in docs/ordered.md"
 
 def check_requests(client: CheckClient, findings: CheckFindings) -> None:
     """Sends each kind of request a few times from one client, and lets the model judge the responses."""
-    from splitbrain.checker.ordered.model import Ordered  # It imports most of the checker.
+    from splitbrain.checker import check  # These import most of the checker.
+    from splitbrain.checker.ordered.model import Ordered
 
     client.run_or_raise("ordered-put", f"{client.new_key()}-", {"key": "a", "value": 1})
     events: list[dict[str, Any]] = []

@@ -13,8 +13,7 @@ If both sides write the same key, the store may keep either value. The other wri
 
 from __future__ import annotations
 
-from splitbrain.checker import ModelError, make_model
-from splitbrain.checker.models.catalog import READ_AFTER_WRITE_MODELS
+from splitbrain.checker import ModelError
 from splitbrain.harness.adapters.api import (
     CONSISTENCY_MODELS,
     LINEARIZABLE,
@@ -59,6 +58,8 @@ def parse_consistency_model(text: str) -> str:
     for known in CONSISTENCY_MODELS:
         if name == known.replace(" ", "-"):
             return known
+    from splitbrain.checker import make_model  # It imports all models, which `show` does not need.
+
     try:
         model = make_model("list-append", consistency=name.removeprefix(TOTALLY_AVAILABLE_PREFIX))
     except ModelError as error:
@@ -89,6 +90,8 @@ def list_unpromised_requests(consistency: str) -> list[str]:
 
 
 def _suits_read_after_write(workload: Workload) -> bool:
+    from splitbrain.checker.models.catalog import READ_AFTER_WRITE_MODELS
+
     if workload.invariants or workload.model_checks_promise or workload.model in MODELS_WITHOUT_READS:
         return True
     needs_atomic_updates = workload.name == "cas" or workload.needs_snapshot_reads or "append" in workload.kinds

@@ -13,7 +13,8 @@ import typer
 from typer.exceptions import TyperException
 from typer.main import get_command
 
-from splitbrain.harness.__main__ import COMMANDS, build_app
+from splitbrain.harness.__main__ import COMMANDS, SELF_DECLARED, build_app
+from splitbrain.harness.campaigns.executors.preloading import preload_run_modules
 from splitbrain.harness.commands.terminal_output import print_verdict
 from tests.support.harness.sample_run_folder import write_run_folder
 
@@ -28,6 +29,7 @@ NEVER_NEEDED = {
     "multiprocessing",
     *("raftnode", "workloads", "harness.adapters", "harness.faults", "harness.config", "checker.streaming"),
 }
+SLOW_LIBRARIES = {"docker", "requests", "pandas", "scipy.special", "pydantic", "vl_convert"}
 
 
 def list_imported_modules(*arguments: str, status: int = 0) -> set[str]:
@@ -41,6 +43,43 @@ def list_imported_modules(*arguments: str, status: int = 0) -> set[str]:
 
 def test_help_imports_no_checker() -> None:
     assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec"}
+
+
+@pytest.mark.parametrize("name", sorted(COMMANDS.keys() - SELF_DECLARED))
+@pytest.mark.parametrize("option, status", [("--help", 0), ("--no-such-option", 2)])
+def test_help_and_usage_error_of_a_command_import_only_its_declaration(name: str, option: str, status: int) -> None:
+    modules = list_imported_modules(name, option, status=status)
+    catalogs = {"new": "harness.adapters", "kv": "raftnode"}  # Their help names some of the entries.
+    unneeded = NEVER_NEEDED - {"harness.config"} | {"numpy", "harness.cluster", "harness.config.spec"}
+    assert f"harness.commands.{COMMANDS[name].module_name}" not in modules
+    assert modules & unneeded <= {catalogs.get(name)}
+
+
+def test_version_imports_no_checker() -> None:
+    assert not list_imported_modules("--version") & {*SLOW_LIBRARIES, "numpy", "raftnode"}
+
+
+def test_show_imports_neither_the_runner_nor_the_pages(tmp_path: Path) -> None:
+    modules = list_imported_modules("show", str(write_run_folder(tmp_path / "run")))
+    unneeded = {"pyarrow", "jinja2", "harness.runner", "harness.driver", "harness.adapters.catalog"}
+    assert not modules & {*SLOW_LIBRARIES, *unneeded, "harness.analysis.analyze", "checker.algorithms"}
+
+
+@pytest.mark.parametrize("name", ["run", "campaign", "triage", "report", "list", "new"])
+def test_command_starts_without_slow_libraries(name: str) -> None:
+    code = f"import sys, splitbrain.harness.commands.{name}; print(*sys.modules)"
+    modules = set(subprocess.check_output([sys.executable, "-P", "-c", code], text=True).split())
+    assert not modules & {*SLOW_LIBRARIES, "jinja2"}
+    if name == "run":
+        assert not modules & {"pyarrow", "splitbrain.harness.sim.run", "splitbrain.harness.campaigns"}
+
+
+@pytest.mark.parametrize("cluster", ["sim", pytest.param("local", marks=[pytest.mark.slow, pytest.mark.thorough])])
+def test_whole_run_imports_neither_docker_nor_pandas(cluster: str, tmp_path: Path) -> None:
+    options = ["--cluster", cluster, "--nodes", "1", "--faults", "none", "--time", "10", "--rate", "100", "--seed", "1"]
+    modules = list_imported_modules("run", *options, "--out", str(tmp_path))
+    assert (tmp_path / "latest" / "report.html").is_file()
+    assert not modules & (SLOW_LIBRARIES - {"vl_convert"})  # That one fills a cache.
 
 
 @pytest.mark.parametrize(
@@ -123,6 +162,11 @@ def test_verdict_has_colours_only_where_they_are_wanted(is_terminal, variables, 
     verdict, text = capsys.readouterr().out.split("  ", 1)
     assert ("\x1b[31m" in verdict) == has_colours
     assert text == "[b]\\x1b[2J\n    C:\\\n"
+
+
+def test_modules_that_a_pool_preloads_exist() -> None:
+    for cluster in ("sim", "local", "docker"):
+        preload_run_modules(cluster)
 
 
 def test_command_starts_no_blas_threads_and_leaves_the_environment_as_it_was(monkeypatch):

@@ -70,6 +70,27 @@ def test_checker_that_cannot_read_the_history_is_reported_as_dead(tmp_path: Path
     assert checks.close() == ["register"]
 
 
+@pytest.mark.parametrize("is_forked", [False, True])
+def test_checker_finds_a_violation_whether_or_not_it_is_forked(tmp_path, is_forked):
+    """The harness is a process of its own, since that of the tests may have threads."""
+    history = tmp_path / "history.jsonl"
+    history.write_text(format_wrong_read("register"))
+    code = f"""
+import subprocess, sys, threading, time
+from splitbrain.harness.driver.streaming_check import StreamingChecks
+if {is_forked}:
+    subprocess.Popen = None
+else:
+    threading.Thread(target=time.sleep, args=[600], daemon=True).start()
+checks = StreamingChecks(sys.argv[1], ["register"])
+while not checks.has_found_violation():
+    assert not checks.workloads_with_dead_checker()
+    time.sleep(0.01)
+assert checks.close() == []
+"""
+    subprocess.run([sys.executable, "-P", "-c", code, history], check=True)
+
+
 def write_model(folder, body):
     """Writes a user's model, which is the built-in register with `body` added, and returns its name."""
     path = folder / "own.py"
