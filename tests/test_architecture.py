@@ -15,7 +15,7 @@ from collections.abc import Iterator
 import pytest
 
 from splitbrain.harness.__main__ import COMMANDS
-from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
+from splitbrain.harness.adapters.shipped import SHIPPED_ADAPTERS
 from tests.support.source_tree import (
     DEVELOPMENT_FOLDERS,
     PACKAGES,
@@ -97,6 +97,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "leases.anomalies",
             "leases.tolerances",
             "scheduling.machine_limits",
+            "scheduling.worker_pool",
             "models.invariants.bank",
             "models.catalog",
             "models.counters",
@@ -156,6 +157,7 @@ BUILTIN_STORE_USERS = (
     "harness.demos.",
     "harness.commands.node",
     "harness.commands.kv",
+    "harness.commands.declarations.kv",
     "harness.analysis.raft.disk_comparison",
 )
 # These imports are inside functions, and may form a cycle.

@@ -18,7 +18,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.project import PROJECT_ROOT
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork
@@ -111,8 +111,9 @@ def _list_strings(data: object) -> Iterator[str]:
 
 def find_entries(paths: Iterable[Path]) -> set[Path]:
     """Returns the entries of /tmp and /dev/shm that hold these paths, or the targets of their links."""
-    spellings = {Path(each) for path in paths for each in (os.path.normpath(path), os.path.realpath(path))}
-    return {each for path in spellings for each in (path, *path.parents) if each.parent in SHARED_FOLDERS}
+    spellings = {each for path in paths for each in (os.path.normpath(path), os.path.realpath(path))}
+    inside = (Path(each) for each in spellings if each.startswith(tuple(map(str, SHARED_FOLDERS))))  # Paths are slow.
+    return {each for path in inside for each in (path, *path.parents) if each.parent in SHARED_FOLDERS}
 
 
 def find_named_paths(texts: Iterable[str]) -> list[Path]:
