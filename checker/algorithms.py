@@ -47,7 +47,7 @@ Algorithms = Iterator[tuple[str, Callable[[], Outcome]]]
 MIN_OPS_FOR_COMPILED_SEARCH = 200
 """The minimum number of an object's operations for using the compiled searches, whose set-up costs more."""
 MIN_OPS_FOR_COMPILER = 1 << 14
-"""A shorter history is searched in plain Python first. That takes well under a second, and compiling takes ten.
+"""A shorter history gets a few steps in plain Python first. They usually decide it, and compiling takes ten seconds.
 
 The rule does not ask what is compiled already, so that a budget of steps gives the same verdict everywhere.
 """
@@ -117,6 +117,12 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     # or simplifies it for the next algorithms. It requires the model to define `effect` for every operation.
     yield "settling", search.check_info_ops
     yield "zones", search.check_zones
+    if not search.compiled and len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH:
+        patience = (1 << 15) // (8 + search.count_info_classes())  # Each of those makes a step slower.
+        yield "depth first", lambda: search.run_depth_first(meter, 2 * (patience + len(search)), patience=patience)
+        yield from _iter_narrow_sweeps(search, meter)
+        search = ObjectSearch(problem, meter, witness=witness, large=True)
+        yield "zones", search.check_zones
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
 
 
@@ -144,8 +150,6 @@ def iter_exhaustive_linearizability_searches(
     their size limits grow each time.
     """
     is_large = len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH
-    if is_large and not suits_compiled_search(problem.input_operations):
-        yield from _iter_narrow_sweeps(ObjectSearch(problem, meter, witness=witness), meter)
     search = ObjectSearch(problem, meter, witness=witness, large=is_large)
     yield "settling", search.check_info_ops
     if search.has_too_many_open_ops:

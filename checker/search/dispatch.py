@@ -85,6 +85,10 @@ class ObjectSearch:
         """Returns whether any indeterminate operations remain whose outcome could not be deduced before the search."""
         return bool((self.arrays.returned == NEVER).any())
 
+    def count_info_classes(self) -> int:
+        """Returns how many different indeterminate operations remain."""
+        return len(set(self.arrays.classes[self.arrays.returned == NEVER].tolist()))
+
     @property
     def has_too_many_open_ops(self) -> bool:
         """Returns whether too many operations run at once for the compiled searches, which need one bit for each."""
