@@ -7,15 +7,14 @@ the build of an image. The calls below must have the signatures of a real check.
 from __future__ import annotations
 
 import logging
-import multiprocessing
 import sys
 
 from .budget import Budget, BudgetMeter
-from .formats.fast import scanner
-from .formats.fast.packing import JSON
 from .history import OK, History, Op
 from .machine_code import object_files
 from .models.registers import Register
+from .search.breadth_first_loops import run_breadth_first_search_loop
+from .search.compiled_depth_first import run_depth_first_search_loop
 from .search.dispatch import ObjectSearch
 from .search.problem import Problem
 from .transactions.analyze import infer_dependencies_and_find_cycles
@@ -34,10 +33,14 @@ def compile_all_kernels() -> bool:
 
     Two processes share the work, because compiling is slow and uses only one core.
     """
+    import multiprocessing
+
+    from .formats.fast import packing, scanner
+
     helper = multiprocessing.get_context("spawn").Process(target=_compile_sweep_and_transactions)
     helper.start()
     precompile_depth_first_search()
-    scanner.scan_lines(b"", JSON)
+    scanner.scan_lines(b"", packing.JSON)
     helper.join()
     return helper.exitcode == 0
 
@@ -46,6 +49,17 @@ def _compile_sweep_and_transactions() -> None:
     _disable_compile_notice()
     precompile_breadth_first_search()
     precompile_transaction_checker()
+
+
+def are_searches_compiled() -> bool:
+    return run_depth_first_search_loop.is_ready() and run_breadth_first_search_loop.is_ready()
+
+
+def compile_searches() -> None:
+    """Compiles what a run's check may need, in this process. The rarest comes last."""
+    precompile_depth_first_search()
+    precompile_transaction_checker()
+    precompile_breadth_first_search()
 
 
 def precompile_depth_first_search() -> None:

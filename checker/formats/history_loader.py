@@ -464,7 +464,7 @@ def _assign_missing_processes(events: Iterator[tuple[int, dict[str, Any]]]) -> I
 def _reject_lone_surrogates(event: Any, line: int) -> None:
     """Raises `HistoryError` if a string has half of a surrogate pair, because it could not be printed or written."""
     try:
-        json.dumps(event, ensure_ascii=False, default=str).encode()
+        json.dumps(freeze(event), ensure_ascii=False, default=str).encode()
     except UnicodeEncodeError as error:
         surrogate = f"\\u{ord(error.object[error.start]):04x}"
         raise HistoryError(f"not text: half of a surrogate pair ({surrogate}), expected both halves", line) from None

@@ -45,10 +45,9 @@ class Kernel:
         buffer = (ctypes.c_int64 * len(words))(*words)
         return self.loaded[signature](buffer, buffer)
 
-    def is_ready(self, *arguments: Any) -> bool:
-        """Returns whether a call with such arguments would not wait for the compiler."""
-        signature = _flatten(arguments, [])
-        return signature in self.loaded or object_files.is_stored(self.function, signature)
+    def is_ready(self) -> bool:
+        """Returns whether the usual call would not wait for the compiler."""
+        return bool(self.loaded) or object_files.is_stored(self.function)
 
 
 @functools.cache

@@ -1,18 +1,18 @@
 """Keeps the object files of kernels on disk, and has the missing ones compiled.
 
 They lie in NUMBA_CACHE_DIR if that is set, else beside the bytecode, or in the user's cache if that is read-only. A
-file's name has a digest of all that went into it, so an outdated one is never loaded. Its content has a checksum.
+file's name has a digest of all that went into it, so an outdated one is never loaded. Its content has a checksum, so
+neither is one that is damaged or still being written.
 """
 
 from __future__ import annotations
 
-import fcntl
 import functools
 import hashlib
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from types import FunctionType
 from typing import Any, NamedTuple, TypeAlias
@@ -27,7 +27,7 @@ Signature: TypeAlias = tuple[Any, ...]
 _CHECKSUM_BYTES = hashlib.sha256().digest_size
 _SLOW_KERNELS = {
     "_scan": "fast reader",
-    "_run_search_loop": "depth-first search",
+    "run_depth_first_search_loop": "depth-first search",
     "run_breadth_first_search_loop": "breadth-first search",
 }
 
@@ -37,8 +37,9 @@ class ObjectFile(NamedTuple):
     code: bytes
 
 
-def is_stored(function: FunctionType, signature: Signature) -> bool:
-    return _read(_name_symbol(function, signature)) is not None
+def is_stored(function: FunctionType) -> bool:
+    """Returns whether today's code of the function has been compiled, for any signature."""
+    return any(any(folder.glob(f"{_name_version(function)}_*.o")) for folder in _list_folders())
 
 
 def read_or_compile(function: FunctionType, signature: Signature) -> ObjectFile | None:
@@ -76,17 +77,21 @@ def _iter_globals(function: FunctionType) -> Iterator[Any]:
 
 
 @functools.cache
-def _name_symbol(function: FunctionType, signature: Signature) -> str:
+def _name_version(function: FunctionType) -> str:
     functions = list_called_functions(function)
-    digest = hashlib.sha256(f"{signature} {os.uname().machine} {sys.platform} {os.environ.get('NUMBA_OPT')}".encode())
+    digest = hashlib.sha256(f"{os.uname().machine} {sys.platform} {os.environ.get('NUMBA_OPT')}".encode())
     for file in sorted({each.__code__.co_filename for each in functions}):
         digest.update(Path(file).read_bytes())
     digest.update(Path(__file__).with_name("compiler.py").read_bytes())
     for value in (value for each in functions for value in _iter_globals(each)):
         if isinstance(value, int | np.ndarray):  # A constant may come from another file.
             digest.update(repr(np.asarray(value).tolist()).encode())
-    digest.update(repr(list(_iter_field_names(signature))).encode())
     return f"{function.__name__.strip('_')}_{digest.hexdigest()[:16]}"
+
+
+def _name_symbol(function: FunctionType, signature: Signature) -> str:
+    digest = hashlib.sha256(f"{signature} {list(_iter_field_names(signature))}".encode())
+    return f"{_name_version(function)}_{digest.hexdigest()[:16]}"
 
 
 def _iter_field_names(signature: Signature) -> Iterator[str]:
@@ -113,31 +118,20 @@ def _read(symbol: str) -> ObjectFile | None:
 
 
 def _compile(function: FunctionType, signature: Signature, symbol: str) -> ObjectFile | None:
-    """Holds a lock on the file, so that processes that need the same kernel compile it only once."""
     import logging
 
     from . import compiler
 
     logger = logging.getLogger(__name__)
-    with ExitStack() as stack:
-        file = None
-        for folder in _list_folders():
-            with suppress(OSError):
-                folder.mkdir(parents=True, exist_ok=True)
-                file = stack.enter_context((folder / f"{symbol}.o").open("ab", buffering=0))
-                fcntl.flock(file, fcntl.LOCK_EX)
-                break
-        if stored := _read(symbol):
-            return stored
-        if file is None:
-            logger.warning(
-                "the checker compiles its loops each time: set NUMBA_CACHE_DIR to a folder that can be written"
-            )
-        elif algorithm := _SLOW_KERNELS.get(function.__name__):
-            logger.warning("compiling the checker's %s for its first use; this takes about ten seconds", algorithm)
-        code = compiler.emit_object_file(compiler.compile_entry_point(function, signature), symbol)
-        if code and file:
-            with suppress(OSError):
-                file.truncate(0)
-                file.write(hashlib.sha256(code).digest() + code)
-        return ObjectFile(symbol, code) if code else None
+    if algorithm := _SLOW_KERNELS.get(function.__name__):
+        logger.warning("compiling the checker's %s for its first use; this takes about ten seconds", algorithm)
+    if not (code := compiler.emit_object_file(compiler.compile_entry_point(function, signature), symbol)):
+        return None
+    for folder in _list_folders():
+        with suppress(OSError):
+            folder.mkdir(parents=True, exist_ok=True)
+            (folder / f"{symbol}.o").write_bytes(hashlib.sha256(code).digest() + code)
+            break
+    else:
+        logger.warning("the checker compiles its loops each time: set NUMBA_CACHE_DIR to a folder that can be written")
+    return ObjectFile(symbol, code)

@@ -529,7 +529,7 @@ def _descend_to_next_successor(
 
 
 @kernel
-def _run_search_loop(
+def run_depth_first_search_loop(
     event_table: _EventTable,
     steps: StepArrays,
     groups: Int64Array,
@@ -664,7 +664,7 @@ def run_compiled_depth_first_search(
     while True:
         steps_before = int(cursor[_STEPS])
         cursor[_PAUSE_AT_STEPS] = steps_before + pace.steps
-        status = _run_search_loop(event_table, steps, groups, cursor, store, no_order, rounds)
+        status = run_depth_first_search_loop(event_table, steps, groups, cursor, store, no_order, rounds)
         size_bytes = sum(array.nbytes for array in (*event_table, *store))
         if table is not None:
             size_bytes += table.size_bytes

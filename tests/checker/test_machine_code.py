@@ -87,10 +87,10 @@ def count_in_new_array(size) -> int:
 def test_kernel_changes_arrays_of_any_shape_and_type_in_place(tmp_path, monkeypatch):
     monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
     table, factors = Table(np.ones((2, 3), np.int32), None, -2), np.array([1, 0, 200], np.uint8)
-    assert not kernel(add_to_last_row).is_ready(table, factors)
+    assert not kernel(add_to_last_row).is_ready()
     kernel(add_to_last_row)(table, factors)
     assert table.cells.tolist() == [[1, 1, 1], [-1, 1, -399]]
-    assert Kernel(add_to_last_row).is_ready(table, factors)
+    assert Kernel(add_to_last_row).is_ready()
     with pytest.raises(TypeError, match="contiguous"):
         kernel(add_to_last_row)(table, factors[::-1])
 
@@ -98,7 +98,7 @@ def test_kernel_changes_arrays_of_any_shape_and_type_in_place(tmp_path, monkeypa
 def test_code_that_needs_numbas_library_runs_but_is_not_stored(tmp_path, monkeypatch):
     monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
     assert kernel(count_in_new_array)(5) == 4
-    assert not Kernel(count_in_new_array).is_ready(5)
+    assert not Kernel(count_in_new_array).is_ready()
 
 
 @pytest.mark.slow
@@ -109,7 +109,7 @@ def test_large_kernels_need_nothing_of_numbas():
     scanner.scan_lines(b"", 0)
     for each in (
         scanner._scan,
-        compiled_depth_first._run_search_loop,
+        compiled_depth_first.run_depth_first_search_loop,
         breadth_first_loops.run_breadth_first_search_loop,
     ):
-        assert [object_files.is_stored(each.function, signature) for signature in each.loaded] == [True]
+        assert object_files.is_stored(each.function)

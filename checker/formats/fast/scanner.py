@@ -89,19 +89,15 @@ class _Distinct(NamedTuple):
 
 
 def scan_lines(block: bytes, syntax: int) -> ScannedLines:
-    templates, values, rows = arguments = _allocate(text := _end_with_newline(block))
-    _scan(text, *arguments, np.empty((MAX_DEPTH, STACK_COLUMNS), np.int64), syntax)
+    text = np.frombuffer(block if block.endswith(b"\n") else block + b"\n", dtype=np.uint8)
+    templates, values, rows = _allocate(text)
+    _scan(text, templates, values, rows, np.empty((MAX_DEPTH, STACK_COLUMNS), np.int64), syntax)
     numbers = dict(zip(NUMBER_FIELDS, rows, strict=False))
     return ScannedLines(_finish(templates), _finish(values), rows[_TEMPLATE], rows[_KEY], rows[_VALUE], numbers)
 
 
 def is_compiled() -> bool:
-    text = _end_with_newline(b"")
-    return _scan.is_ready(text, *_allocate(text), np.empty((0, 0), np.int64), JSON)
-
-
-def _end_with_newline(block: bytes) -> Bytes:
-    return np.frombuffer(block if block.endswith(b"\n") else block + b"\n", dtype=np.uint8)
+    return _scan.is_ready()
 
 
 def _allocate(text: Bytes) -> tuple[_Distinct, _Distinct, Integers]:

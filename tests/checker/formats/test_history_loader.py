@@ -169,6 +169,11 @@ def test_nan_and_infinity_become_strings() -> None:
     ]
 
 
+def test_surrogate_pair_is_accepted_beside_a_map_with_a_list_as_its_key() -> None:
+    (op,) = load_from_bytes(rb'{:process 0, :type :invoke, :f :write, :value {[1 2] "\ud83d\ude00"}}')
+    assert op.value == {(1, 2): "\N{GRINNING FACE}"}
+
+
 def test_complete_surrogate_pairs_are_accepted() -> None:
     assert [op.key for op in load_from_bytes(JSON_LINES.replace('"k"', '"\\ud83d\\ude00"').encode())] == ["\U0001f600"]
 
