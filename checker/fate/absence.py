@@ -200,10 +200,11 @@ class Absence:
             return any(response.value > self.wrong[0].value for response in reversed(self.trace.responses))
         return self.miss.last_sighting is not None and self.miss.last_sighting.op.f == self.wrong[-1].op.f
 
-    def list_missed_updates(self) -> list[Op]:
-        """Returns the key's updates that were acknowledged while the responses remained wrong."""
-        end = self.wrong[-1].op.invoked
-        return [update for update in self.trace.updates if self.miss.since <= get_end(update) < end]
+    def iter_missed_updates(self) -> Iterator[Op]:
+        """Yields the key's updates that were acknowledged while the responses remained wrong."""
+        updates = self.trace.updates_by_end
+        first, stop = (bisect_left(updates, end, key=get_end) for end in (self.miss.since, self.wrong[-1].op.invoked))
+        return (updates[index] for index in range(first, stop))
 
 
 def split_miss(survey: Survey, key: Hashable, miss: Miss) -> Iterator[Absence]:

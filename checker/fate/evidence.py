@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from enum import Enum, auto
+from itertools import islice
 from typing import NamedTuple
 
 from .absence import Absence, Sequel, collect_nodes
@@ -176,14 +177,14 @@ def _are_reads_frozen(lasting: Sequence[Absence], absences: Sequence[Absence]) -
     # A single rollback cannot take an update that was sent after it had shown.
     recent = [each for each in absences if each.miss.since >= newest_shown and not each.has_changed()]
     first_end = min(get_end(each.wrong[0].op) for each in recent)
-    return any(update.invoked > first_end for each in recent for update in each.list_missed_updates())
+    return any(update.invoked > first_end for each in recent for update in each.iter_missed_updates())
 
 
 def _is_catch_up_hidden(lags: Sequence[Absence]) -> bool:
     nodes = {node for each in lags for node in each.nodes}
     if len(nodes) != 1 or None in nodes or any(each.has_caught_up(each.wrong[-1]) for each in lags):
         return False
-    missed = {update.invoked for each in lags for update in each.list_missed_updates()}
+    missed = {update.invoked for each in lags for update in islice(each.iter_missed_updates(), _MIN_UPDATES_BEHIND)}
     return len(missed) < _MIN_UPDATES_BEHIND and any(map(_had_time_to_catch_up, lags))
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 from ..history import OK, Op
@@ -66,6 +67,10 @@ class Trace(ABC):
         self.responses = responses
         self.misses: list[Miss] = []
         self.has_unexpected_value = False
+
+    @cached_property
+    def updates_by_end(self) -> list[Op]:
+        return sorted(self.updates, key=get_end)
 
     @abstractmethod
     def is_sighting(self, response: Response, miss: Miss) -> bool:
