@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from .. import algorithms
 from ..budget import BudgetMeter
+from ..fast.unique_value_registers import list_early_observers
 from ..fate.classifier import LASTING, LOSSES, Case
 from ..fate.evidence import has_enough_readers
 from ..fate.record import RULE_BY_ANOMALY
@@ -34,8 +35,9 @@ from ..models.lists import AppendList
 from ..models.queues import ElementContainer
 from ..models.registers import Register
 from ..models.sets import GrowOnlySet
+from ..models.user_model_validation import is_builtin_model
 from ..search import problem_arrays
-from ..search.problem import OpKind, can_affect_verdict
+from ..search.problem import OpKind, Problem, can_affect_verdict
 from ..search.problem_arrays import Int64Array, ProblemArrays
 from ..subhistories import SelectedOperations
 from ..verdict import Invalid, Outcome, Valid
@@ -201,6 +203,11 @@ class _ReadAnalysis:
 
         To allow that, the invocations of the reads are moved to the start of the history.
         """
+        if is_builtin_model(self._model):
+            # Of equal reads, only the first to return matters: the others can take effect with it. Hundreds of
+            # concurrent reads would be too many for the compiled searches.
+            latest_first = Problem(self._model, sorted(reads, key=get_end, reverse=True))
+            reads = list(dict(zip(latest_first.classes, latest_first.operations, strict=True)).values())
         # To let the reads be stale, pretend that they all began at the start of the history. Two events must not share
         # a position, so every other event moves later by the number of reads.
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
@@ -332,11 +339,7 @@ def _classify_large_register(
         if has_enough_readers(processes[late_reads].tolist(), processes[reads].tolist()):
             worst = check_with_reads(rules.LOST, final_run)
     if worst is None and len(reads):
-        # Look for a read that returned before any write of its value was invoked.
-        first_produced = np.full(encoded.state_count, NEVER, np.int64)
-        np.minimum.at(first_produced, encoded.produces[is_update], encoded.invoked[is_update])
-        first_produced[encoded.initial_state] = BEFORE_ALL
-        unexplained_reads = reads[first_produced[observed] > encoded.returned[reads]]
+        unexplained_reads = np.intersect1d(reads, list_early_observers(encoded))
         if len(unexplained_reads):
             worst = check_with_reads(rules.INVENTED, unexplained_reads[:1])
     return worst or WorstViolation(rules.STALE, ())

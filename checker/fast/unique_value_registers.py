@@ -169,13 +169,18 @@ def group_writes_with_dependent_ops(arrays: ProblemArrays, blocks: Blocks, initi
 def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
     """Checks the linearizability of a register with unique values, using the Gibbons-Korach algorithm.
 
-    Gives up at once in these cases:
+    Unless an operation saw a value before any write of it began, this gives up at once in these cases:
 
     - An observed value was written by several operations.
     - An operation has an unknown outcome.
     - An operation is not a plain read, write or cas (see `ProblemArrays.has_assignment_form`).
     """
     blocks = group_operations_by_cas_chain(arrays)
+    if isinstance(blocks, GaveUp) and arrays.has_assignment_form:
+        # A search would try all orders of the earlier operations before it rejects such a read.
+        early_observers = list_early_observers(arrays)
+        if len(early_observers):
+            return _build_refutation(early_observers[[np.argmin(arrays.returned[early_observers])]])
     if not isinstance(blocks, Blocks):
         return blocks
     # A block is a write plus the reads and cas operations that depend on it. Blocks cannot interleave, so sorting them
@@ -214,6 +219,15 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     if not witness:
         return OrderFound()
     return OrderFound(_build_witness(arrays, blocks, order))
+
+
+def list_early_observers(arrays: ProblemArrays) -> Int64Array:
+    """Returns the operations that saw a value and returned before any write of that value was invoked."""
+    is_update = arrays.produces != NONE
+    first_produced = np.full(arrays.state_count, NEVER, np.int64)
+    np.minimum.at(first_produced, arrays.produces[is_update], arrays.invoked[is_update])
+    first_produced[arrays.initial_state] = _BEFORE_HISTORY
+    return np.flatnonzero((arrays.requires != NONE) & (first_produced[arrays.requires] > arrays.returned))
 
 
 def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:

@@ -317,3 +317,10 @@ def test_cas_is_not_said_to_overwrite_a_value_that_it_did_not_expect() -> None:
     ]
     explanation = check(History(operations), Register(), Budget(seconds=None)).explanation
     assert "cas from 197 to 222 (process 1, completed at event 3) had stored a newer value than nil" in explanation
+
+
+def test_read_of_an_unwritten_value_needs_no_search_if_values_repeat() -> None:
+    writes = [Op(process=n, f="write", value=n % 3, type=OK, invoked=n, returned=100 + n) for n in range(40)]
+    reads = [Op(process=50 + n, f="read", result=n, type=OK, invoked=50 + n, returned=150 + n) for n in (1, 7)]
+    verdict = check(History([*writes, *reads]), Register())
+    assert (verdict.verdict, verdict.way, verdict.rule) == ("invalid", "zones", "value-from-nowhere")
