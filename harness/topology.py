@@ -7,6 +7,7 @@ roles, the nodes are named n1, n2 and so on, and all share one unnamed role.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 
 import msgspec
 
@@ -49,7 +50,7 @@ class RoleLayout(msgspec.Struct, frozen=True):
         return self.max_nodes_down < len(self.nodes)
 
 
-class Topology(msgspec.Struct, frozen=True):
+class Topology(msgspec.Struct, frozen=True, dict=True):
     """Lists the nodes of a cluster by role, such as `db` or `cache`. The roles are in the adapter's order."""
 
     roles: tuple[RoleLayout, ...]
@@ -58,11 +59,11 @@ class Topology(msgspec.Struct, frozen=True):
     def has_named_roles(self) -> bool:
         return self.roles[0].name != UNNAMED_ROLE
 
-    @property
+    @cached_property
     def node_ids(self) -> tuple[str, ...]:
         return tuple(node for role in self.roles for node in role.nodes)
 
-    @property
+    @cached_property
     def client_nodes(self) -> tuple[str, ...]:
         """Returns the nodes that clients send operations to."""
         return tuple(node for role in self.roles if role.serves_clients for node in role.nodes)

@@ -15,6 +15,8 @@ A campaign stores each spec as a plan in which nothing else is decided yet, so a
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import msgspec
 from msgspec.structs import asdict
 
@@ -156,9 +158,7 @@ class Plan(RunSpec, frozen=True):
 
     @property
     def topology(self) -> Topology:
-        if self.roles:
-            return Topology(self.roles)
-        return make_uniform_topology(generate_node_names(self.nodes), has_leader=self.has_leader)
+        return _make_topology(self.roles, self.nodes, has_leader=self.has_leader)
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -188,6 +188,11 @@ class Plan(RunSpec, frozen=True):
             workloads=self.requested_workloads or self.workloads,
             faults=self.requested_faults or self.faults,
         )
+
+
+@lru_cache(maxsize=64)  # The loop asks for it for many operations.
+def _make_topology(roles: tuple[RoleLayout, ...], nodes: int, *, has_leader: bool) -> Topology:
+    return Topology(roles) if roles else make_uniform_topology(generate_node_names(nodes), has_leader=has_leader)
 
 
 def make_plan(spec: RunSpec, fit: StoreFit | None = None, choices: SearchChoices | None = None) -> Plan:
