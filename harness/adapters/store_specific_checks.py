@@ -3,7 +3,7 @@
 Only the stores that come with Splitbrain can have extra checks. A user's adapter cannot add any, because the checks run
 in the harness process, which never executes a user's adapter.
 
-`harness/adapters/catalog.py` looks up which checks a store has.
+`harness/adapters/shipped.py` looks up which checks a store has.
 """
 
 from __future__ import annotations
