@@ -48,6 +48,8 @@ def split_strings(strings: Iterable[str], bases: Collection[str], suffixes: Iter
     predecessors: dict[Piece, set[Piece]] = {}
     is_ambiguous = False
     text: str | None = None
+    pieces_by_end: dict[int, list[Piece]] = {}
+    visited: set[int] = set()
     # In this order, each string is followed by its prefixes. They share its table of pieces.
     for string in sorted(strings, reverse=True):
         if text is None or not text.startswith(string):
