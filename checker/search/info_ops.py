@@ -7,8 +7,8 @@ There are two rules (reductions 5 and 6 in `problem.py`):
 - An indeterminate operation is treated as completed if it must have taken effect. For example, a write(5)
   took effect if a read returned 5 and there is no other source of 5.
 
-The rules are repeated until nothing changes, because one decision can lead to another. For example, once cas(1, 2) is
-known to have taken effect, the register must have held 1.
+The second rule is repeated until nothing changes, because one decision can lead to another. For example, once cas(1, 2)
+is known to have taken effect, the register must have held 1. The first rule has already allowed for that.
 
 The rules need operations that each expect at most one value and write at most one. An operation that only shows "the
 value is not 3" accepts many values. So an object with such an operation is not simplified.
@@ -54,20 +54,20 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     _record_observations(observations, arrays, returned, np.flatnonzero(returned != NEVER))
     producer_counts = np.bincount(arrays.produces[arrays.produces >= 0], minlength=size)
     producer_counts[arrays.initial_state] += 1
-    dropped: list[Int64Array] = []
-    while len(info_ops):
-        # Drop the indeterminate operations that cannot help to explain the history, because nothing needs the value
-        # that they write. A value is needed in two cases:
-        # - A completed read or cas saw it.
-        # - An indeterminate cas could turn it into a needed value. If 2 is needed, then cas(1, 2) makes 1 needed too.
-        #
-        # This never changes the verdict. Every remaining read or cas expects a needed value, and all writes of needed
-        # values are kept. So a valid linearization stays valid without the dropped operations.
-        is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
-        dropped.append(info_ops[~is_observable])
-        np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
-        info_ops = info_ops[is_observable]
 
+    # Drop the indeterminate operations that cannot help to explain the history, because nothing needs the value
+    # that they write. A value is needed in two cases:
+    # - A completed read or cas saw it.
+    # - An indeterminate cas could turn it into a needed value. If 2 is needed, then cas(1, 2) makes 1 needed too.
+    #
+    # This never changes the verdict. Every remaining read or cas expects a needed value, and all writes of needed
+    # values are kept. So a valid linearization stays valid without the dropped operations.
+    is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
+    dropped = info_ops[~is_observable]
+    np.subtract.at(producer_counts, arrays.produces[dropped], 1)
+    info_ops = info_ops[is_observable]
+
+    while len(info_ops):
         # Find the indeterminate operations that must have taken effect, and treat them as completed.
         #
         # For example, a read returned 5 at event 10. The initial value is not 5, and only one operation writes 5: an
@@ -84,10 +84,10 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
             return Refuted((int(observations.first_observer[produced[too_late[0]]]), int(forced[too_late[0]])))
         info_ops = info_ops[~is_forced]
         _record_observations(observations, arrays, returned, forced)
-    if not any(len(indices) for indices in dropped):
+    if not len(dropped):
         return arrays._replace(returned=returned)
     is_kept = np.ones(len(returned), np.bool_)
-    is_kept[np.concatenate(dropped)] = False
+    is_kept[dropped] = False
     return arrays.select(np.flatnonzero(is_kept), returned)
 
 

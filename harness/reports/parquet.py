@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+_CHARACTERS_PER_ROW_GROUP = 4 << 20
 _ARROW_TYPES = {"int64": pa.int64(), "Int64": pa.int64(), "str": pa.large_string()}
 
 
@@ -44,6 +46,20 @@ def encode_table(table: pa.Table) -> bytes:
     content = io.BytesIO()
     pq.write_table(table, content)
     return content.getvalue()
+
+
+def write_rows(path: Path, rows: Iterable[Sequence[Any]], schema: pa.Schema) -> None:
+    """Writes a Parquet file in row groups, because converting long values takes several times their memory."""
+    with pq.ParquetWriter(path, schema) as writer:
+        group, characters = [], 0
+        for row in rows:
+            group.append(row)
+            characters += sum(len(cell) for cell in row if isinstance(cell, str))
+            if characters >= _CHARACTERS_PER_ROW_GROUP:
+                writer.write_table(build_table(group, schema))
+                group, characters = [], 0
+        if group:
+            writer.write_table(build_table(group, schema))
 
 
 def _build_array(values: Sequence[Any], type_: pa.DataType) -> pa.Array:

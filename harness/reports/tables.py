@@ -116,15 +116,14 @@ def write_csv_and_parquet_tables(folder: Path) -> None:
         FileNotFoundError: The folder has no run.json.
         OSError: The tables cannot be written.
     """
-    from splitbrain.harness.reports.parquet import build_table, encode_table, make_schema  # It is slow to import.
+    from splitbrain.harness.reports.parquet import make_schema, write_rows  # It is slow to import.
 
     run = read_run(folder)
     tables_folder = folder / "tables"
     tables_folder.mkdir(exist_ok=True)
-    operations = build_table(map(make_operation_row, run.operations), make_schema(OPERATION_COLUMNS))
-    (tables_folder / "operations.parquet").write_bytes(encode_table(operations))
-    events = build_table(map(_make_event_row, run.events), make_schema(EVENT_COLUMNS))
-    (folder / "history.parquet").write_bytes(encode_table(events))
+    operations = map(make_operation_row, run.operations)
+    write_rows(tables_folder / "operations.parquet", operations, make_schema(OPERATION_COLUMNS))
+    write_rows(folder / "history.parquet", map(_make_event_row, run.events), make_schema(EVENT_COLUMNS))
     latencies = [(row.phase, row.f, row.operations, *row.quantiles_ms) for row in list_latencies(run)]
     _write_csv(tables_folder / "latency.csv", ("phase", "f", "count", *LATENCY_QUANTILES), latencies)
     availability = _list_availability(run.operations)

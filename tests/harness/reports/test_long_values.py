@@ -7,9 +7,11 @@ import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 
 from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.reports.parquet import make_schema, write_rows
 from splitbrain.harness.reports.run_loader import read_run
 
 
@@ -35,3 +37,12 @@ def test_long_values_are_held_once(load: Callable[[Path], list[str]], tmp_path: 
         tracemalloc.stop()
     assert loaded == values
     assert peak_bytes < 0.6 * history.stat().st_size
+
+
+@pytest.mark.parametrize("count, group_count", [(0, 0), (3, 1), (100, 3)])
+def test_table_of_long_values_is_written_in_groups(count, group_count, tmp_path):
+    rows = [(number, str(number) + "." * 100_000) for number in range(count)]
+    write_rows(tmp_path / "table", iter(rows), make_schema({"number": "int64", "text": "str"}))
+    file = pq.ParquetFile(tmp_path / "table")
+    assert [tuple(row.values()) for row in file.read().to_pylist()] == rows
+    assert file.num_row_groups == group_count
