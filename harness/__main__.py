@@ -84,8 +84,6 @@ COMMANDS = {
     ),
     "selftest": CommandEntry("selftest", "run_project_tests", "Run the tests of Splitbrain itself; needs a clone."),
 }
-# These have no module in `commands/declarations/`: typer derives their options from the parameters of their function.
-SELF_DECLARED = {"check", "convert", "selftest"}
 # `--help` lists the commands in groups. Each key here is the first command of a group, and its value is the group's
 # heading.
 HELP_PANELS = {
@@ -212,8 +210,6 @@ class TidyHelpCommand(TyperCommand):
         print_command_help(self, ctx)
 
     def invoke(self, ctx: Any) -> Any:
-        if self.name in SELF_DECLARED:
-            return super().invoke(ctx)
         command = COMMANDS[ctx.info_name]
         return getattr(_import_command(command.module_name), command.function_name)(super().invoke(ctx))
 
@@ -271,7 +267,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
         if name == requested:
             module = import_declaration(name)
             help_text = _reflow_help_text(module.HELP)
-            function = getattr(module, command.function_name if name in SELF_DECLARED else f"{name.title()}Args")
+            function = getattr(module, f"{name.title()}Args")
             settings = getattr(module, "CONTEXT_SETTINGS", None)
         register = app.command(
             name, cls=TidyHelpCommand, help=help_text, rich_help_panel=panel, context_settings=settings
@@ -282,8 +278,7 @@ def build_app(arguments: list[str]) -> typer.Typer:
 
 def import_declaration(name: str) -> ModuleType:
     """Returns the module with a command's help text and options."""
-    module_name = COMMANDS[name].module_name
-    return _import_command(module_name if name in SELF_DECLARED else f"declarations.{module_name}")
+    return _import_command(f"declarations.{COMMANDS[name].module_name}")
 
 
 def _import_command(module_name: str) -> ModuleType:

@@ -49,9 +49,9 @@ UV_VARIABLE_BY_PIP_SETTING = {
 }
 # uv expects a comma-separated list in these environment variables, and a space-separated list in all others.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
-# These commands of Python import what every run does. Libraries import some of their modules only when they are used.
+# These commands of Python import what every run does.
 PRECOMPILING_ARGUMENTS = (
-    ("-c", "import pandas; pandas.DataFrame({'a': ['b']}).to_parquet(); pandas.DataFrame().to_csv()"),
+    ("-c", "from splitbrain.harness.campaigns.executors import preloading; preloading.preload_run_modules('local')"),
     ("-m", "splitbrain", "run", "--budget", "0"),  # a usage error, once all options are parsed
 )
 PIP_WRAPPER_SCRIPT = '#!/bin/sh\nexec "$(dirname "$(realpath "$0")")/python" -m pip "$@"\n'

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import typer
@@ -32,33 +32,14 @@ from splitbrain.checker.formats.folders import list_unread_files
 from splitbrain.checker.models.catalog import find_declared_model
 from splitbrain.checker.questions import InputError
 from splitbrain.checker.terminal_escaping import escape_single_line
-from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
-from splitbrain.harness.commands.history_checker_options import (
-    AllowTornTailOption,
-    CheckBudgetOption,
-    CheckConsistencyOption,
+from splitbrain.harness.commands.check_settings import (
     CheckSettings,
-    FieldOption,
-    FollowOption,
-    FormatOption,
-    IdleOption,
-    InitOption,
-    LinearizableKeysOption,
-    LinearizableOption,
-    MeaningOption,
-    MemoryOption,
-    ModelOption,
-    NegativeBalancesOption,
-    OrderOption,
-    ReportFolderOption,
-    ReportOption,
-    StepsOption,
-    WitnessOption,
-    WorkersOption,
     list_given_options,
     require_positive_options,
     validate_check_settings,
 )
+from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
+from splitbrain.harness.commands.declarations.check import CheckArgs
 from splitbrain.harness.commands.saved_run import (
     HISTORY_FILE,
     HistoryToCheck,
@@ -71,8 +52,6 @@ from splitbrain.harness.commands.saved_run import (
     require_trusted_runs,
 )
 from splitbrain.harness.commands.terminal_output import (
-    JsonOption,
-    TrustOption,
     print_json,
     print_lines_with_label,
     print_notice,
@@ -85,31 +64,6 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import format_path_as_valid_unicode
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
-
-HELP = """Decide whether a recorded history is linearizable, or whether its transactions are consistent.
-
-The format is detected from the content. Supported are the JSON lines that runs write; Jepsen's EDN, history.txt and
-logs; elle-cli's JSON; Porcupine's logs and pages; LiMo's logs; the reports of etcd's robustness tests; and tables (CSV,
-XLSX, Parquet). Files may be gzipped. Parts of the input that the check does not use are listed as ignored.
-
-In the folder of a run, each workload is checked separately. A folder from Jepsen's store, or of etcd's reports, counts
-as one history.
-
-Exit status: 0 valid, 1 invalid, 2 usage error or unreadable file, 3 unknown. With several files, the worst result
-counts: invalid, then unreadable, then unknown, then valid. After Ctrl-C, the result so far is printed, and the status
-is 1 if a violation was proved, otherwise 3.
-
-Examples:
-  splitbrain check results/latest
-  splitbrain check results/latest --workload append
-  splitbrain check results/latest --consistency read-after-write
-  splitbrain check history.edn --model register --init 0 --json
-  splitbrain check history.jsonl --model my_models.py:Registers
-  splitbrain check requests.csv --field bucket=key --field endpoint=ignored
-  splitbrain check nightly/*.jsonl --budget 600 --memory 4GiB
-  splitbrain check history.jsonl --follow --idle 60
-  splitbrain check history.edn --report
-"""
 
 logger = logging.getLogger(__name__)
 
@@ -125,70 +79,44 @@ class _FileCheckResult(NamedTuple):
     page: Path | None = None
 
 
-def check_recorded_histories(
-    context: typer.Context,
-    files: Annotated[list[Path], typer.Argument(metavar="FILE", help="Histories, or folders of runs.")],
-    model: ModelOption = None,
-    workload: Annotated[str | None, typer.Option(help="Check only this workload.")] = None,
-    init: InitOption = None,
-    meaning: MeaningOption = None,
-    consistency: CheckConsistencyOption = None,
-    linearizable_keys: LinearizableKeysOption = False,
-    linearizable: LinearizableOption = False,
-    negative_balances: NegativeBalancesOption = False,
-    order: OrderOption = None,
-    format_: FormatOption = None,
-    field: FieldOption = None,
-    allow_torn_tail: AllowTornTailOption = False,
-    follow_: FollowOption = False,
-    idle: IdleOption = 5.0,
-    seconds: CheckBudgetOption = 60.0,
-    memory: MemoryOption = "1GiB",
-    steps: StepsOption = None,
-    workers: WorkersOption = None,
-    witness: WitnessOption = None,
-    trust: TrustOption = None,
-    report: ReportOption = False,
-    out: ReportFolderOption = "results",
-    json: JsonOption = False,
-) -> None:
-    require_positive_options(budget=seconds, idle=idle, steps=steps, workers=workers)
-    require_trusted_runs(files, trust or [])
-    if workload is not None:
-        require_known_workload(workload, files)
+def check_recorded_histories(args: CheckArgs) -> None:
+    require_positive_options(budget=args.seconds, idle=args.idle, steps=args.steps, workers=args.workers)
+    require_trusted_runs(args.files, args.trust or [])
+    if args.workload is not None:
+        require_known_workload(args.workload, args.files)
     model_options = {
-        "meaning": ",".join(meaning or ()),
-        "consistency": consistency,
-        "linearizable_keys": linearizable_keys,
-        "linearizable": linearizable,
-        "negative_balances": negative_balances,
+        "meaning": ",".join(args.meaning or ()),
+        "consistency": args.consistency,
+        "linearizable_keys": args.linearizable_keys,
+        "linearizable": args.linearizable,
+        "negative_balances": args.negative_balances,
     }
     try:
         settings = CheckSettings(
-            model=model,
-            workload=workload,
-            init=init,
+            model=args.model,
+            workload=args.workload,
+            init=args.init,
             # Pass on only the options that the user gave. A model, such as a register or a queue, rejects any option
             # that it does not support, even if that option has its default value.
             explicit_model_options={name: value for name, value in model_options.items() if value},
-            format=format_,
-            budget=Budget(steps=steps, seconds=seconds, bytes=parse_memory_size(memory)),
-            workers=workers,
-            witness=witness,
-            allow_torn_tail=allow_torn_tail,
-            follow_idle_seconds=idle if follow_ else None,
-            order=order,
-            report_folder=Path(out) if report else None,
-            folder_arguments=frozenset(file for file in files if file.is_dir()),
-            fields=parse_field_options(field or ()),
-            given_options=list_given_options(context),
+            format=args.format_,
+            budget=Budget(steps=args.steps, seconds=args.seconds, bytes=parse_memory_size(args.memory)),
+            workers=args.workers,
+            witness=args.witness,
+            allow_torn_tail=args.allow_torn_tail,
+            follow_idle_seconds=args.idle if args.follow_ else None,
+            order=args.order,
+            report_folder=Path(args.out) if args.report else None,
+            folder_arguments=frozenset(file for file in args.files if file.is_dir()),
+            fields=parse_field_options(args.field or ()),
+            given_options=list_given_options(args.context),
         )
-        validate_check_settings(settings, files)
+        validate_check_settings(settings, args.files)
     except ModelError as error:
         # An option such as --init does not suit the model (a register, for example) that the history is checked
         # against. The mistake is on the command line, so the error message does not name a history file.
         raise UsageError(str(error)) from error
-    raise typer.Exit(_check_all_arguments(files, settings, json=json))
+    raise typer.Exit(_check_all_arguments(args.files, settings, json=args.json))
 
 
 def _check_all_arguments(files: list[Path], settings: CheckSettings, *, json: bool) -> int:

@@ -20,8 +20,8 @@ from splitbrain.checker import History, HistoryError, Model, Verdict, check
 from splitbrain.checker.file_check import read_history
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.checker.untested_history import downgrade_if_untested
+from splitbrain.harness.commands.check_settings import CheckSettings
 from splitbrain.harness.commands.checker_progress_bar import CheckProgressDisplay
-from splitbrain.harness.commands.history_checker_options import CheckSettings
 from splitbrain.harness.commands.terminal_output import print_notice
 from splitbrain.harness.diagnosis.findings import Finding
 from splitbrain.harness.outcome import Check, Outcome

@@ -5,11 +5,9 @@ In a git checkout, the script `./splitbrain` handles this command and runs the t
 
 from __future__ import annotations
 
+from splitbrain.harness.commands.declarations.selftest import SelftestArgs
 from splitbrain.harness.util.errors import UsageError
 
-HELP = "Run the tests of Splitbrain itself; needs a clone. The arguments are passed to pytest."
-CONTEXT_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True}
 
-
-def run_project_tests() -> None:
+def run_project_tests(_args: SelftestArgs) -> None:
     raise UsageError("the tests are not installed: run ./splitbrain selftest in a clone of the repository")

@@ -13,7 +13,7 @@ import typer
 from typer.exceptions import TyperException
 from typer.main import get_command
 
-from splitbrain.harness.__main__ import COMMANDS, SELF_DECLARED, build_app
+from splitbrain.harness.__main__ import COMMANDS, build_app
 from splitbrain.harness.campaigns.executors.preloading import preload_run_modules
 from splitbrain.harness.commands.terminal_output import print_verdict
 from tests.support.harness.sample_run_folder import write_run_folder
@@ -45,7 +45,7 @@ def test_help_imports_no_checker() -> None:
     assert not list_imported_modules("--help") & {*NEVER_NEEDED, "numpy", "msgspec"}
 
 
-@pytest.mark.parametrize("name", sorted(COMMANDS.keys() - SELF_DECLARED))
+@pytest.mark.parametrize("name", sorted(COMMANDS.keys() - {"convert", "selftest"}))  # `convert` lists the readers.
 @pytest.mark.parametrize("option, status", [("--help", 0), ("--no-such-option", 2)])
 def test_help_and_usage_error_of_a_command_import_only_its_declaration(name: str, option: str, status: int) -> None:
     modules = list_imported_modules(name, option, status=status)
