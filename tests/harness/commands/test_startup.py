@@ -172,7 +172,7 @@ def test_modules_that_a_pool_preloads_exist() -> None:
 def test_command_starts_no_blas_threads_and_leaves_the_environment_as_it_was(monkeypatch):
     monkeypatch.delenv("OPENBLAS_NUM_THREADS")
     code = (
-        "import os; from splitbrain.harness.__main__ import build_app; build_app(['check']); import numpy;"
+        "import os; from splitbrain.harness.__main__ import run_command_line as run; run(['check', '']); import numpy;"
         "print(len(os.listdir('/proc/self/task')), os.environ.get('OPENBLAS_NUM_THREADS'))"
     )
     assert subprocess.check_output([sys.executable, "-P", "-c", code], text=True) == "1 None\n"
