@@ -38,7 +38,17 @@ from .history_columns import (
 )
 from .ignored_input import Ignored
 from .questions import InputError
-from .value_interning import NONE_CODE, TOO_DEEP, Integers, ValueTable, is_too_deep, short_repr, thaw
+from .value_interning import (
+    NONE_CODE,
+    TOO_DEEP,
+    Integers,
+    ValueTable,
+    has_tuple,
+    is_too_deep,
+    make_plain,
+    short_repr,
+    thaw,
+)
 from .value_interning import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 
 INVOKE, OK, FAIL, INFO = "invoke", "ok", "fail", "info"
@@ -319,29 +329,23 @@ class ColumnarOperations(Sequence[Op]):
 class HistoryBuilder:
     """Collects operations, in any order, into columns, so that a loader need not hold a list of them all."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_tuples: bool = False) -> None:
+        """With `keeps_tuples`, an operation with a tuple is kept whole: a user's model may tell that from a list."""
+        self._keeps_tuples = keeps_tuples
         self._values = ValueTable()
         self._functions: dict[str, int] = {}
         self._blocks: dict[str, list[Integers]] = {name: [pack_integers([])] for name in FIELDS}
-        self._pending: list[Op] = []
         self._inexact_ops: dict[int, Op] = {}
         self._row_count = 0
-
-    def add(self, op: Op) -> None:
-        self._pending.append(op)
-        if len(self._pending) == OPS_PER_BLOCK:
-            self._encode_pending()
 
     def add_all(self, operations: Iterable[Op]) -> HistoryBuilder:
         operations = iter(operations)
         while block := list(islice(operations, OPS_PER_BLOCK)):
-            self._pending += block
-            self._encode_pending()
+            self._encode_block(block)
         return self
 
-    def _encode_pending(self) -> None:
+    def _encode_block(self, operations: list[Op]) -> None:
         """Works column by column, which takes a third of the time."""
-        operations, self._pending = self._pending, []
         for name, items in zip(
             Op.__struct_fields__, zip(*map(msgspec.structs.astuple, operations), strict=True), strict=False
         ):
@@ -378,7 +382,12 @@ class HistoryBuilder:
             items = list(map(thaw, items))
         elif name == "workload" or name in EXTRA_FIELDS:
             items = [item or None for item in items]
-        return self._values.intern_all(items), ()
+        if name == "key" or not self._keeps_tuples or types.isdisjoint({tuple, list, dict}):
+            return self._values.intern_all(items), ()
+        offsets = [offset for offset, item in enumerate(items) if has_tuple(item)]
+        if offsets:  # A list that equals one of these must not come back as a tuple.
+            items = [make_plain(item) if has_tuple(item) else item for item in items]
+        return self._values.intern_all(items), offsets
 
     def _encode_process(self, process: Any) -> tuple[int, bool]:
         if type(process) is int and -NEVER < process < NEVER:
@@ -387,7 +396,6 @@ class HistoryBuilder:
 
     def finish(self) -> History:
         """Returns the history of all added operations. The builder must not be used afterwards."""
-        self._encode_pending()
         arrays: dict[str, Any] = {name: np.concatenate(self._blocks.pop(name)) for name in FIELDS}
         arrays = {name: column for name, column in arrays.items() if name not in OPTIONAL_FIELDS or column.any()}
         arrays["type"] = arrays["type"].astype(np.int8)
@@ -576,10 +584,10 @@ class History:
             from .formats import history_loader  # Imported late because the readers import this module.
 
             return history_loader.load_from_events(zip(lines, events, strict=False), fields)
-        return History.paired(zip(lines, events, strict=False))
+        return History.paired(zip(lines, events, strict=False), keeps_tuples=True)
 
     @staticmethod
-    def paired(numbered: Iterable[tuple[int | None, Mapping[str, Any]]]) -> History:
+    def paired(numbered: Iterable[tuple[int | None, Mapping[str, Any]]], *, keeps_tuples: bool = False) -> History:
         """Creates a history from (line number, event) pairs. See `from_events`."""
         pairer = EventPairer()
 
@@ -589,7 +597,13 @@ class History:
                     yield op
             yield from pairer.unfinished_operations()
 
-        history = collect_operations(iter_operations())
+        operations = iter_operations()
+        with pause_cycle_collector():
+            first_block = list(islice(operations, OPS_PER_BLOCK))
+            if len(first_block) < OPS_PER_BLOCK:  # A short history is converted to columns only when needed.
+                history = History(first_block)
+            else:
+                history = HistoryBuilder(keeps_tuples=keeps_tuples).add_all(chain(first_block, operations)).finish()
         history.final_indexes = pairer.final_indexes
         return history
 
@@ -628,20 +642,10 @@ class History:
         positions: list[int | None] = [None] * len(times)
         for position, endpoint in enumerate(endpoints):
             positions[endpoint] = position
-        return collect_operations(
+        return History(
             msgspec.structs.replace(op, invoked=invoked, returned=returned)
             for op, invoked, returned in zip(operations, positions, positions[len(spans) :], strict=False)
         )
-
-
-def collect_operations(operations: Iterable[Op]) -> History:
-    """Stores a long history as columns, and a short one as objects, which are converted only when needed."""
-    operations = iter(operations)
-    with pause_cycle_collector():
-        first_block = list(islice(operations, OPS_PER_BLOCK))
-        if len(first_block) < OPS_PER_BLOCK:
-            return History(first_block)
-        return HistoryBuilder().add_all(chain(first_block, operations)).finish()
 
 
 def require_history_instance(history: object) -> None:

@@ -324,7 +324,7 @@ class ValueTable:
                 return self._list_codes, key
         if kind not in _SCALAR_TYPES:
             enforce_nesting_limit(value)
-            if isinstance(value, Mapping) and (key := _pack_plain_map(_make_plain(value))):
+            if isinstance(value, Mapping) and (key := _pack_plain_map(make_plain(value))):
                 return self._list_codes, key
         return self._codes, freeze(value)
 
@@ -387,6 +387,14 @@ def enforce_nesting_limit(value: Any, depth: int = 1) -> None:
             enforce_nesting_limit(item, depth + 1)
 
 
+def has_tuple(value: Any) -> bool:
+    kind = type(value)
+    if kind is not list and kind is not dict:
+        return kind is tuple
+    items = value if kind is list else value.values()
+    return not _SCALAR_TYPES.issuperset(map(type, items)) and any(map(has_tuple, items))
+
+
 def is_too_deep(value: Any) -> bool:
     try:
         enforce_nesting_limit(value)
@@ -429,12 +437,12 @@ def _pack_plain_map(value: dict[Any, Any]) -> bytes | None:
         return None
 
 
-def _make_plain(value: Any) -> Any:
+def make_plain(value: Any) -> Any:
     """Replaces tuples, whole floats and the like with the equal values that `_pack_plain_map` accepts."""
     if isinstance(value, Mapping):
-        return {key: _make_plain(item) for key, item in value.items()}
+        return {key: make_plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_make_plain(item) for item in value]
+        return [make_plain(item) for item in value]
     if isinstance(value, float) and value.is_integer():
         return int(value)
     return thaw(value)

@@ -343,8 +343,11 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
     which value it reads and which it writes, or the values are strings that show their updates.
     """
     if isinstance(model, KeyValueStrings):
-        unobservable = {op.invoked for op in model.list_unobservable_updates(operations)}
-        return [op for op in operations if op.returned is not None or op.invoked not in unobservable]
+        while True:
+            dropped = {op.invoked: op.f for op in model.list_unobservable_updates(operations) if op.returned is None}
+            operations = [op for op in operations if op.invoked not in dropped]
+            if "cas" not in dropped.values():  # A cas observes too, so others may follow it.
+                return operations
     lifetimes = collect_value_lifetimes(model, operations)
     if not lifetimes.is_assignment_form:
         return list(operations)

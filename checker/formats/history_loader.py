@@ -178,7 +178,8 @@ def load_from_bytes(data: bytes, format_name: str | None = None, *, allow_torn_t
 
 def load_from_events(events: NumberedEvents, fields: Mapping[str, str]) -> History:
     roles = FieldRoles(fields)
-    return _resolve_fields(History.paired((line, roles.rename_event(event)) for line, event in events), roles)
+    renamed = ((line, roles.rename_event(event)) for line, event in events)
+    return _resolve_fields(History.paired(renamed, keeps_tuples=True), roles)
 
 
 def load_from_frame(frame: Any, fields: Mapping[str, str] | None) -> History:

@@ -20,7 +20,6 @@ from ..history import (
     History,
     HistoryError,
     Op,
-    collect_operations,
     parse_completion_value_as_result,
 )
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
@@ -107,7 +106,7 @@ def from_frame(frame: Any, fields: FieldRoles | None = None) -> History:
         )
     operations = [_row_to_operation(row, line) for line, row in _iter_rows(frame)]
     if has_positions:
-        return collect_operations(operations)
+        return History(operations)
     return History.from_intervals(operations)
 
 

@@ -1,8 +1,8 @@
 """Keeps the object files of kernels on disk, and has the missing ones compiled.
 
 They lie in NUMBA_CACHE_DIR if that is set, else beside the bytecode, or in the user's cache if that is read-only. A
-file's name has a digest of all that went into it, so an outdated one is never loaded. Its content has a checksum, so
-neither is one that is damaged or still being written.
+file's name has a digest of the kernel's code and constants, so an outdated one is never loaded. Its content has a
+checksum, so neither is one that is damaged or still being written.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from ..budget import CLOCK
 Signature: TypeAlias = tuple[Any, ...]
 """The class of a tuple, and for each item `int`, None, an array's (scalar type, dimensions), or another signature."""
 
+_FORMAT = 1
+"""Raise it if `kernels.py` passes its words differently, or `compiler.py` must make other code."""
 _CHECKSUM_BYTES = hashlib.sha256().digest_size
 _SLOW_KERNELS = {
     "_scan": "fast reader",
@@ -78,14 +80,16 @@ def _iter_globals(function: FunctionType) -> Iterator[Any]:
 
 @functools.cache
 def _name_version(function: FunctionType) -> str:
+    """Digests the loaded code, since an update may have changed its files by now."""
     functions = list_called_functions(function)
-    digest = hashlib.sha256(f"{os.uname().machine} {sys.platform} {os.environ.get('NUMBA_OPT')}".encode())
-    for file in sorted({each.__code__.co_filename for each in functions}):
-        digest.update(Path(file).read_bytes())
-    digest.update(Path(__file__).with_name("compiler.py").read_bytes())
+    setting = _FORMAT, sys.platform, sys.implementation.cache_tag, os.uname().machine, os.environ.get("NUMBA_OPT")
+    digest = hashlib.sha256(repr(setting).encode())
+    for each in functions:
+        code = each.__code__  # Kernels have no nested functions, whose `repr` would have an address.
+        digest.update(repr((code.co_code, code.co_consts, code.co_names, code.co_varnames, each.__defaults__)).encode())
     for value in (value for each in functions for value in _iter_globals(each)):
-        if isinstance(value, int | np.ndarray):  # A constant may come from another file.
-            digest.update(repr(np.asarray(value).tolist()).encode())
+        if isinstance(value, int | float | bytes | tuple | np.ndarray):
+            digest.update(repr(value.tolist() if isinstance(value, np.ndarray) else value).encode())
     return f"{function.__name__.strip('_')}_{digest.hexdigest()[:16]}"
 
 
@@ -99,6 +103,15 @@ def _iter_field_names(signature: Signature) -> Iterator[str]:
     for item in signature[1:]:
         if isinstance(item, tuple):
             yield from _iter_field_names(item)
+
+
+def find_writable_folder() -> Path | None:
+    for folder in _list_folders():
+        with suppress(OSError):
+            folder.mkdir(parents=True, exist_ok=True)
+            if os.access(folder, os.W_OK):
+                return folder
+    return None
 
 
 def _list_folders() -> list[Path]:
@@ -127,11 +140,9 @@ def _compile(function: FunctionType, signature: Signature, symbol: str) -> Objec
         logger.warning("compiling the checker's %s for its first use; this takes about ten seconds", algorithm)
     if not (code := compiler.emit_object_file(compiler.compile_entry_point(function, signature), symbol)):
         return None
-    for folder in _list_folders():
+    if folder := find_writable_folder():
         with suppress(OSError):
-            folder.mkdir(parents=True, exist_ok=True)
             (folder / f"{symbol}.o").write_bytes(hashlib.sha256(code).digest() + code)
-            break
     else:
         logger.warning("the checker compiles its loops each time: set NUMBA_CACHE_DIR to a folder that can be written")
     return ObjectFile(symbol, code)

@@ -18,7 +18,7 @@ from ..subhistories import SelectedOperations
 from ..verdict import Valid
 from .key_check import KeyCheck, KeyResult
 
-_MIN_KEYS_WITHOUT_NUMBA = 16
+_MIN_KEYS_FOR_ZONES = 16
 _MAX_OPS_PER_OBJECT = 1 << 10
 """The maximum number of operations of a key in a batch. A key with more is checked separately."""
 _OPS_PER_BATCH = 1 << 13
@@ -42,7 +42,7 @@ def check_small_keys_in_batches(
             small_objects.append(check.operations)
     cumulative_ops = np.cumsum([len(operations) for operations in small_objects])
     if len(small_checks) < 2 or cumulative_ops[-1] < algorithms.MIN_OPS_FOR_COMPILER:
-        if _prove_without_numba(model, small_checks, small_objects, meter):
+        if _prove_by_zones(model, small_checks, small_objects, meter):
             yield small_checks
         return
     steps_left = meter.steps_left()
@@ -71,12 +71,12 @@ def check_small_keys_in_batches(
         yield valid_checks
 
 
-def _prove_without_numba(
+def _prove_by_zones(
     model: Model, checks: Sequence[KeyCheck], objects: Sequence[SelectedOperations], meter: BudgetMeter
 ) -> bool:
     """Returns whether zones prove all keys valid, and records their results if so."""
     seconds_before = meter.elapsed_seconds()
-    if len(checks) < _MIN_KEYS_WITHOUT_NUMBA or meter.is_exhausted() or not can_prove_all_by_zones(model, objects):
+    if len(checks) < _MIN_KEYS_FOR_ZONES or meter.is_exhausted() or not can_prove_all_by_zones(model, objects):
         return False
     result = KeyResult(Valid(()), "zones", (meter.elapsed_seconds() - seconds_before) / len(checks))
     for check in checks:

@@ -32,8 +32,8 @@ def override_min_input_size_for_jit(element_count: int) -> Iterator[None]:
 def compile_kernels_if_total_input_is_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
     """Returns a context manager that runs all inner loops with numba if the whole history is large.
 
-    Normally a loop over a small input runs as plain Python, to avoid the cost of loading numba. A large history needs
-    numba anyway, so even its small loops may as well run compiled.
+    Normally a loop over a small input runs as plain Python, to avoid the cost of loading machine code. A large history
+    needs that anyway, so even its small loops may as well run compiled.
     """
     if total_element_count >= _THRESHOLD_STACK[-1]:
         return override_min_input_size_for_jit(0)

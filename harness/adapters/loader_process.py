@@ -45,7 +45,8 @@ def run_loader(choice: loader.AdapterChoice, *, captures_errors: bool) -> Loader
             contents = _read_until_closed([output, errors])
         except BaseException:
             with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+                os.kill(pid, signal.SIGKILL)  # It may not lead its group yet.
+                os.killpg(pid, signal.SIGKILL)  # with all that `prepare` has started
             raise
         finally:
             status = await_exit()

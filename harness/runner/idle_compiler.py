@@ -5,13 +5,15 @@ Each kernel is stored as soon as it is ready, so the next run goes on where this
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 from splitbrain.checker.algorithms import MIN_OPS_FOR_COMPILER
+from splitbrain.checker.scheduling.machine_limits import measure_cpu_quota
 from splitbrain.harness.process import pdeathsig
 
 PROGRAM = "from splitbrain.checker.precompile import compile_searches; compile_searches()"
@@ -20,9 +22,29 @@ PROGRAM = "from splitbrain.checker.precompile import compile_searches; compile_s
 @contextmanager
 def compile_while_idle(expected_operations: float) -> Iterator[None]:
     """Does nothing for a run whose history will be checked in plain Python, even if its load varies."""
-    if 2 * expected_operations < MIN_OPS_FOR_COMPILER or sys.platform != "linux" or _is_compiled():
+    with ExitStack() as stack:
+        if 2 * expected_operations >= MIN_OPS_FOR_COMPILER and sys.platform == "linux" and _claim_work(stack):
+            stack.enter_context(_run_compiler())
         yield
-        return
+
+
+def _claim_work(stack: ExitStack) -> bool:
+    """Returns whether there is work that no other run does, and holds a lock if so."""
+    from splitbrain.checker.machine_code.object_files import find_writable_folder
+    from splitbrain.checker.precompile import are_searches_compiled
+
+    has_quota = measure_cpu_quota() < len(os.sched_getaffinity(0))  # Idle time would use it up too.
+    if has_quota or are_searches_compiled() or not (folder := find_writable_folder()):
+        return False
+    try:
+        fcntl.flock(stack.enter_context((folder / "idle.lock").open("ab")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
+
+
+@contextmanager
+def _run_compiler() -> Iterator[None]:
     command = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid()), sys.executable, "-P", "-c", PROGRAM]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, process_group=0) as process:
         try:
@@ -31,9 +53,3 @@ def compile_while_idle(expected_operations: float) -> Iterator[None]:
             yield
         finally:
             process.kill()
-
-
-def _is_compiled() -> bool:
-    from splitbrain.checker.precompile import are_searches_compiled
-
-    return are_searches_compiled()

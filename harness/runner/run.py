@@ -9,6 +9,7 @@ the cluster runs.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
@@ -202,7 +203,7 @@ def run_scenario(
     has_adapter_passed_check = not (log.findings or log.nodes.startup_failure or log.machine.overrun)
     with mask_if_killed(folder.path), postpone_masking() as masked_data_files:
         if has_adapter_passed_check:
-            with compile_while_idle(0 if plan.cluster == "sim" else plan.rate * plan.seconds):
+            with compile_while_idle(0 if plan.cluster == "sim" else (plan.rate or math.inf) * plan.seconds):
                 crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
         folder.write_json("run.json", {**metadata, "phase": "ran"})
         _store_run_log(folder, log)

@@ -6,9 +6,9 @@ from random import Random
 
 import numpy as np
 import pytest
-from splitbrain.checker.machine_code.kernels import kernel
 
 from splitbrain.checker.history import History, HistoryBuilder, HistoryError, Op
+from splitbrain.checker.machine_code.kernels import kernel
 from splitbrain.checker.models.base import Effect, Model, State, validate_operations
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
@@ -159,8 +159,7 @@ def test_malformed_cas_gives_the_same_error_in_columns_and_operations() -> None:
         valid = simulate.register_history(Random(1), operations=300, clients=3)
         operations = [*valid, Op(process=999, f="cas", value=value, invoked=10_000)]
         builder = HistoryBuilder()
-        for op in operations:
-            builder.add(op)
+        builder.add_all(operations)
         errors: list[str | None] = []
         for history in (History(operations), builder.finish()):
             try:

@@ -35,9 +35,9 @@ def generate_many_keys(rng: Random, corruption_rate: float) -> History:
     builder = HistoryBuilder()
     for op in history:
         if op.f == "read" and op.type == OK and rng.random() < corruption_rate:
-            builder.add(msgspec.structs.replace(op, result=rng.choice(results)))
+            builder.add_all([msgspec.structs.replace(op, result=rng.choice(results))])
         else:
-            builder.add(op)
+            builder.add_all([op])
     return builder.finish()
 
 
@@ -99,9 +99,9 @@ def test_only_the_invalid_object_is_checked_individually(individual_checks: list
     builder = HistoryBuilder()
     for op in history:
         if op == last_read:
-            builder.add(msgspec.structs.replace(op, result="nobody wrote this"))
+            builder.add_all([msgspec.structs.replace(op, result="nobody wrote this")])
         else:
-            builder.add(op)
+            builder.add_all([op])
     verdict = check(builder.finish(), MODEL, workers=1)
     checked_keys = {op.key for operations in individual_checks for op in operations}
     assert (verdict.verdict, verdict.key, checked_keys) == ("invalid", last_read.key, {last_read.key})

@@ -240,8 +240,7 @@ def test_model_without_declarations_agrees_with_brute_force(
     for seed in seeds(250)[part::2]:
         source_history = _undeclared_register_history(seed, 8, only_full_reads=only_full_reads)
         builder = HistoryBuilder()
-        for op in source_history:
-            builder.add(op)
+        builder.add_all(source_history)
         model = _UndeclaredRegister()
         for history in (source_history, builder.finish()):
             (operations,) = subhistories.split_into_independent_objects(history, model).values()
@@ -275,7 +274,7 @@ def test_model_without_declarations_is_called_once_per_transition() -> None:
 
     history = simulate.register_history(Random(1), operations=2000, clients=5, values=4)
     builder = HistoryBuilder()
-    builder.add(Op(process=10**6, f="write", value=-1, type=OK, invoked=-2, returned=-1))
+    builder.add_all([Op(process=10**6, f="write", value=-1, type=OK, invoked=-2, returned=-1)])
     for op in history:
         value, result = op.value, op.result
         if op.f == "cas":
@@ -283,7 +282,7 @@ def test_model_without_declarations_is_called_once_per_transition() -> None:
         elif op.f == "read":
             result = _replace_none(op.result)
         if op.type != FAIL:
-            builder.add(msgspec.structs.replace(op, key=None, value=value, result=result))
+            builder.add_all([msgspec.structs.replace(op, key=None, value=value, result=result)])
     assert check(builder.finish(), CountingRegister(), workers=1).verdict == "valid"
     assert len(calls) < 500 + _PROBED_OPERATIONS, "the probe for unchecked results adds a constant number of calls"
 
@@ -421,8 +420,7 @@ def test_noop_between_write_and_read_is_valid(count: int, expected_algorithm: st
             return super().step(state, op)
 
     builder = HistoryBuilder()
-    for op in simulate.build_operations(shapes, spans):
-        builder.add(op)
+    builder.add_all(simulate.build_operations(shapes, spans))
     verdict = check(builder.finish(), PingRegister(), workers=1, witness=True)
     assert (verdict.verdict, verdict.way) == (
         "valid",

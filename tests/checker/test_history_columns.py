@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from splitbrain.checker import Model, check
 from splitbrain.checker.history import History, HistoryBuilder, Op, freeze
 from splitbrain.checker.history_columns import NEVER, OK_CODE, UNKNOWN
 from splitbrain.checker.value_interning import ValueTable, thaw
@@ -59,8 +60,7 @@ def test_operations_round_trip_through_columns(operations: list[Op]) -> None:
     """Includes numbers beyond 64 bits, fractional times, a time of -1, and named processes."""
     from_list = History(operations)
     builder = HistoryBuilder()
-    for op in operations:
-        builder.add(op)
+    builder.add_all(operations)
     from_columns = builder.finish()
     assert list(from_columns) == list(from_list.operations)
     assert [repr(op) for op in from_columns] == [repr(op) for op in from_list]
@@ -156,3 +156,24 @@ def test_possible_holders_include_every_value_with_the_item() -> None:
     for key, code in zip([300.0, "k.", 301, *keys[3:]], codes, strict=True):
         assert table.flag_possible_holders([freeze(key)])[code], key
     assert table.flag_possible_holders([300, "k*"])[codes[:2]].tolist() == [True, False]
+
+
+@pytest.mark.parametrize("is_true", [True, False])
+@pytest.mark.parametrize("count", [10, 2100])
+def test_users_model_gets_its_tuples_and_lists_back_at_any_length(count, is_true):
+    class Position(Model):
+        name, functions, init = "position", frozenset({"move", "where"}), (0, 0)
+
+        def step(self, state, op):
+            if op.f == "move":
+                return op.value
+            return state if op.result == list(state) else None
+
+    events = []
+    for number in range(count):
+        seen = [number, 1 if is_true or number != 7 else 2]
+        for f, value, result in (("move", (number, 1), None), ("where", None, seen)):
+            events += [{"type": "invoke", "f": f, "value": value}, {"type": "ok", "value": result}]
+    history = History.from_events(event | {"process": 0, "time": time} for time, event in enumerate(events))
+    for each in (history, History.from_intervals(list(history))):
+        assert check(each, Position()).verdict == ("valid" if is_true else "invalid")

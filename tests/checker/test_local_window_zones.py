@@ -48,8 +48,7 @@ def history_with_one_wrong_read(rng: Random, operations: int) -> History | None:
 def to_columnar(history: History) -> History:
     """Converts the history to the columnar form that the file readers produce."""
     builder = HistoryBuilder()
-    for op in history:
-        builder.add(op)
+    builder.add_all(history)
     return builder.finish()
 
 

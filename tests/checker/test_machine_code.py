@@ -64,6 +64,14 @@ def test_outdated_file_is_not_loaded(run, tmp_path):
     assert run() == "8 True"
 
 
+@pytest.mark.slow
+def test_update_under_a_running_process_does_not_spoil_later_ones(run, tmp_path):
+    update = "import other; open(other.__file__, 'a').write('def subtract(left, right): return 0')\n"
+    (tmp_path / "other.py").write_text(OTHER + "\n")
+    (tmp_path / "program.py").write_text(PROGRAM.replace("print(", update.replace("0')", "0\\n')") + "print("))
+    assert [run(), run()] == ["2 True", "0 True"]
+
+
 def test_kernel_runs_and_warns_if_no_folder_can_be_written(run, tmp_path):
     result, warning = run(NUMBA_CACHE_DIR=str(tmp_path / "other.py" / "cache")).splitlines()
     assert (result, "NUMBA_CACHE_DIR" in warning) == ("2 True", True)

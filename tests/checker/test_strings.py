@@ -100,3 +100,12 @@ def test_stale_read_in_a_long_history_gets_a_short_proof(name: Callable[[int], s
     verdict = check(History(operations), MODEL, Budget(steps=20_000, seconds=None))
     assert (verdict.verdict, verdict.core_from, verdict.core_is_sufficient) == ("invalid", start, True)
     assert len(verdict.core) <= 8
+
+
+def test_counterexample_leaves_out_what_only_a_dropped_cas_has_seen() -> None:
+    calls = [("put", "a", None), ("append", "b", None), ("cas", ["ab", "c"], None), ("get", None, "zz")]
+    operations = [
+        Op(process=0, f=f, value=value, result=result, type="ok", invoked=2 * number, returned=2 * number + 1)
+        for number, (f, value, result) in enumerate(calls)
+    ]
+    assert [row["f"] for row in check(History(operations), MODEL).core] == ["get"]

@@ -8,7 +8,7 @@ import re
 from itertools import islice
 
 from ...garbage_collection import pause_cycle_collector
-from ...history import History, HistoryError
+from ...history import OPS_PER_BLOCK, History, HistoryError
 from ...ignored_input import Ignored, IgnoredKind
 from .. import input_limits
 from ..field_roles import FieldRoles
@@ -89,7 +89,10 @@ def load_csv(source: Source) -> History:
     rows = _parse_rows(text, separator)
     header_index = _find_and_rename_header(rows, source.fields)
     assert header_index is not None
-    return read_history_from_table(rows, header_index, decimal_comma=separator == ";")
+    history = read_history_from_table(rows, header_index, decimal_comma=separator == ";")
+    if len(history) < OPS_PER_BLOCK:
+        return history
+    return History.of_columns(history.columns, history.kept).with_notes_of(history)
 
 
 def load_workbook(source: Source) -> History:

@@ -219,6 +219,8 @@ def convert_digit_columns_to_ns(
     for cells in columns:
         if set(map(type, cells)) != {str} or not (text := "".join(cells)).isascii() or not text.isdigit():
             return None
+        if max(map(len, cells)) > len(str(NEVER)):
+            return None
         numbers_by_column.append([int(cell) if cell else None for cell in cells])
     known = [number for numbers in numbers_by_column for number in numbers if number is not None]
     if len({unit_ns is None for unit_ns in units_ns}) > 1 or max(known) >= NEVER or JAVASCRIPT_NEVER in known:

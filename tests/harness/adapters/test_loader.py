@@ -8,12 +8,16 @@ import sys
 import threading
 from pathlib import Path
 
+import psutil
 import pytest
 
+from splitbrain.harness.adapters import loader_process
 from splitbrain.harness.adapters.catalog import find_adapter, find_and_set_up_adapter
 from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, find_adapter_line_of_thread, load_adapter
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.real_time_polling import wait_until
 
 
 def test_a_missing_py_suffix_is_suggested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -30,6 +34,24 @@ def test_a_missing_library_gets_a_hint_at_the_script_block(tmp_path: Path) -> No
         AdapterError, match=r"No module named 'nothing_of_the_kind'.* name its package in a `# /// script`"
     ):
         load_adapter(AdapterChoice(str(file)))
+
+
+def test_interrupted_prepare_ends_with_the_programs_that_it_has_started(tmp_path: Path, monkeypatch) -> None:
+    def interrupt(_pipes):
+        wait_until(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().endswith("\n"))
+        children.append(psutil.Process(int((tmp_path / "pid").read_text())))
+        raise KeyboardInterrupt
+
+    children = []
+    command = ["sh", "-c", f"echo $$ > {tmp_path}/pid; exec sleep 100"]
+    (tmp_path / "my_store.py").write_text(
+        "import subprocess\nfrom splitbrain.systems import System\n"
+        f"class Store(System):\n    def prepare(self): subprocess.run({command})\n"
+    )
+    monkeypatch.setattr(loader_process, "_read_until_closed", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        find_and_set_up_adapter(str(tmp_path / "my_store.py"), "", {"cluster": "local"}, print, ())
+    wait_until(lambda: tree.have_all_exited({children[0].pid}))
 
 
 ADAPTER_WITH_SETTINGS = """

@@ -11,6 +11,12 @@ from tests.support.harness import crashing_store
 from tests.support.harness.real_time_polling import wait_until
 
 
+@pytest.fixture
+def _own_machine(monkeypatch, tmp_path):
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path / "code"))
+    monkeypatch.setattr(idle_compiler, "measure_cpu_quota", os.cpu_count)
+
+
 def list_compilers():
     children = psutil.Process().children()
     return [
@@ -20,12 +26,17 @@ def list_compilers():
     ]
 
 
-@pytest.mark.parametrize("operations, is_compiled, count", [(20_000, False, 1), (3_000, False, 0), (20_000, True, 0)])
-def test_compiler_starts_only_if_the_check_may_need_it(operations, is_compiled, count, monkeypatch):
+@pytest.mark.usefixtures("_own_machine")
+@pytest.mark.parametrize(
+    "operations, is_compiled, cores, count",
+    [(20_000, False, 999, 1), (3_000, False, 999, 0), (20_000, True, 999, 0), (20_000, False, 0.5, 0)],
+)
+def test_compiler_starts_only_if_the_check_may_need_it(operations, is_compiled, cores, count, monkeypatch):
+    monkeypatch.setattr(idle_compiler, "measure_cpu_quota", lambda: cores)
     monkeypatch.setattr(precompile, "are_searches_compiled", lambda: is_compiled)
     monkeypatch.setattr(idle_compiler, "PROGRAM", "import time; time.sleep(600)")
     before = set(psutil.Process().children())
-    with idle_compiler.compile_while_idle(operations):
+    with idle_compiler.compile_while_idle(operations), idle_compiler.compile_while_idle(operations):
         started = set(psutil.Process().children()) - before
         assert [os.sched_getscheduler(child.pid) for child in started] == [os.SCHED_IDLE] * count
     assert not any(child.is_running() for child in started)
@@ -38,6 +49,7 @@ def test_program_leaves_nothing_to_compile():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_own_machine")
 def test_compiler_works_beside_the_nodes_and_does_not_delay_the_verdict(splitbrain, tmp_path, monkeypatch):
     def count_compilers_before(function):
         return lambda *arguments: (counts.append(len(list_compilers())), function(*arguments))[1]

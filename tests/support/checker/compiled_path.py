@@ -52,8 +52,7 @@ def find_contradictions(model: Model, operations: Sequence[Op], *, expected: boo
     With `witness`, a valid verdict must include a linearization.
     """
     builder = HistoryBuilder()
-    for op in operations:
-        builder.add(op)
+    builder.add_all(operations)
     problems = []
     with force_compiled_algorithms():
         for representation, history in (("objects", History(operations)), ("columns", builder.finish())):
