@@ -108,6 +108,6 @@ def decode_optional_int(number: int) -> int | None:
     return number
 
 
-def pack_integers(numbers: Sequence[int]) -> Integers:
+def pack_integers(numbers: Sequence[int | None]) -> Integers:
     """Is several times as fast as `np.array`. Raises `struct.error` for None, and for a number beyond 64 bits."""
     return np.frombuffer(struct.Struct(f"{len(numbers)}q").pack(*numbers), dtype=np.int64)

@@ -75,6 +75,8 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         },
         "checker": {
             "",
+            # A long run compiles the searches ahead of time.
+            *("algorithms", "machine_code.object_files", "precompile"),
             "budget",
             "dropped_fields",
             "explain.sufficiency",

@@ -4,7 +4,7 @@
 
 The programs take turns, and may use all cores. Times are medians. A ratio is this clone's figure divided by the other
 program's. A row with an unexpected exit status says so, and counts in no mean. `benchmarks/porcupine/main.go` says how
-to build the program for `--porcupine`.
+to build the program for `--porcupine`, whose reader is `benchmarks/porcupine/jsonl.go`.
 """
 
 from __future__ import annotations

@@ -175,7 +175,7 @@ def iter_history(family: Family, operations: int, seed: int, *, is_valid: bool) 
     first_responses: dict[tuple[str, Any], Event] = {}
     for index, event in enumerate(family.generate(operations, seed)):
         if spoil and event["type"] == "ok" and event.get("value"):
-            response = {name: event[name] for name in ("value", "etag") if name in event}
+            response: Event = {name: event[name] for name in ("value", "etag") if name in event}
             earlier = first_responses.setdefault((event["f"], event["key"]), response)
             if index > operations and (wrong := spoil(event, earlier)):
                 event, spoil = event | wrong, None

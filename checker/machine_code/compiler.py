@@ -13,9 +13,10 @@ from typing import Any
 
 import numba
 from llvmlite import binding
+from numba import carray  # type: ignore[attr-defined]
 from numba.extending import register_jitable
 
-from .object_files import Signature, create_target_machine, list_called_functions
+from .symbols import Signature, list_called_functions
 
 # Numba counts the references to each array that it passes on, which would take most of the time. The caller of a kernel
 # keeps all arrays alive.
@@ -37,7 +38,7 @@ def _register(function: FunctionType) -> None:
 def compile_entry_point(function: FunctionType, signature: Signature) -> Any:
     """Returns numba's `CFunc`, whose code lives as long as this process."""
     register_callees(function)
-    names = {"carray": numba.carray, "function": function}
+    names = {"carray": carray, "function": function}
     call = f"function({_write_items(signature, count(), names)})"
     has_result = function.__annotations__["return"] not in {None, "None"}
     source = f"def enter(pointers, words): {f'return {call}' if has_result else f'{call}; return 0'}"
@@ -45,7 +46,7 @@ def compile_entry_point(function: FunctionType, signature: Signature) -> Any:
     return numba.cfunc("int64(CPointer(voidptr), CPointer(int64))", error_model="numpy")(names["enter"])
 
 
-def emit_object_file(entry_point: Any, symbol: str) -> bytes | None:
+def emit_object_file(entry_point: Any, symbol: str, machine: Any) -> bytes | None:
     """Returns None if the code needs numba's library, as it does to allocate or to raise."""
     module = binding.parse_assembly(entry_point.inspect_llvm())
     module.link_in(binding.parse_assembly(_NO_REFERENCE_COUNTS))
@@ -54,7 +55,6 @@ def emit_object_file(entry_point: Any, symbol: str) -> bytes | None:
             value.name = symbol
         elif not value.is_declaration:
             value.linkage = "internal"
-    machine = create_target_machine()
     passes = binding.create_pass_builder(machine, binding.create_pipeline_tuning_options(speed_level=3))
     passes.getModulePassManager().run(module, passes)
     needed = (value.name for value in (*module.functions, *module.global_variables) if value.is_declaration)

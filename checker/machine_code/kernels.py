@@ -20,7 +20,7 @@ from typing import Any, cast
 import numpy as np
 
 from . import object_files
-from .object_files import Signature
+from .symbols import Signature
 
 _ENTRY_POINT = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_void_p, ctypes.c_void_p)
 _LOADING = threading.Lock()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -23,6 +24,7 @@ from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.nodes.output import NodeOutput
 from splitbrain.harness.record.node_logs import record_log_positions, record_shutdown_output
 from splitbrain.harness.runner.cluster_session import SessionInputs
+from splitbrain.harness.runner.idle_compiler import compile_while_idle
 from splitbrain.harness.runner.late_exits import record_late_exits
 
 
@@ -104,7 +106,8 @@ class RealClusterSession:
             self._log.caveats += self._fetch_client_caveats()
             if "ordered" in self._log.plan.workloads:
                 self._log.caveats.append(UNCHECKED_IN_ORDERED)
-        run_all_test_phases(loop)
+        with compile_while_idle((loop.plan.rate or math.inf) * loop.plan.seconds):
+            run_all_test_phases(loop)
 
     def _fetch_client_caveats(self) -> list[str]:
         node, processes = self.cluster.topology.client_nodes[0], self.cluster.client_processes

@@ -9,7 +9,6 @@ the cluster runs.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
@@ -40,7 +39,6 @@ from splitbrain.harness.record.run_log import RunLog, create_empty_run_log
 from splitbrain.harness.reports.stored_run import convert_run_json
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
-from splitbrain.harness.runner.idle_compiler import compile_while_idle
 from splitbrain.harness.runner.observer import observe_run
 from splitbrain.harness.runner.result_files import write_results
 from splitbrain.harness.runner.result_masking import mask_analysis
@@ -203,8 +201,7 @@ def run_scenario(
     has_adapter_passed_check = not (log.findings or log.nodes.startup_failure or log.machine.overrun)
     with mask_if_killed(folder.path), postpone_masking() as masked_data_files:
         if has_adapter_passed_check:
-            with compile_while_idle(0 if plan.cluster == "sim" else (plan.rate or math.inf) * plan.seconds):
-                crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
+            crash_points = run_scenario_on_cluster(scenario, adapter, folder, log, progress, search_history)
         folder.write_json("run.json", {**metadata, "phase": "ran"})
         _store_run_log(folder, log)
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from collections import namedtuple
 from typing import NamedTuple
 
 import numpy as np
@@ -12,25 +13,17 @@ from splitbrain.checker import precompile
 from splitbrain.checker.formats.fast import scanner
 from splitbrain.checker.machine_code import object_files
 from splitbrain.checker.machine_code.kernels import Kernel, kernel
+from splitbrain.checker.machine_code.symbols import name_symbol
 from splitbrain.checker.search import breadth_first_loops, compiled_depth_first
 
 PROGRAM = """
 import sys
 from splitbrain.checker.machine_code.kernels import kernel
-from other import FACTOR, Pair, subtract
 
-def combine(pair) -> int:
-    return FACTOR * subtract(pair.left, pair.right)
-
-print(kernel(combine)(Pair(5, 3)), "numba" in sys.modules)
-"""
-OTHER = """
-import os
-from collections import namedtuple
-FACTOR = int(os.environ.get("FACTOR", 1))
-Pair = namedtuple("Pair", os.environ.get("FIELDS", "left right"))
-def subtract(left, right):
+def subtract(left, right) -> int:
     return left - right
+
+print(kernel(subtract)(5, 3), "numba" in sys.modules)
 """
 
 
@@ -38,7 +31,6 @@ def subtract(left, right):
 def run(tmp_path):
     """Returns a function that gives the kernel's result, whether it was compiled, and the warnings."""
     (tmp_path / "program.py").write_text(PROGRAM)
-    (tmp_path / "other.py").write_text(OTHER)
 
     def run_program(**variables):
         environment = {**os.environ, "NUMBA_CACHE_DIR": str(tmp_path / "cache"), **variables}
@@ -53,27 +45,29 @@ def run(tmp_path):
 def test_kernel_is_compiled_once_and_again_if_its_file_is_damaged(run, tmp_path):
     assert [run(), run()] == ["2 True", "2 False"]
     (file,) = tmp_path.glob("cache/*.o")
-    file.write_bytes(file.read_bytes()[:-40])
-    assert [run(), run()] == ["2 True", "2 False"]
+    content = file.read_bytes()
+    file.write_bytes(content[:-40])
+    assert (run(), file.read_bytes()) == ("2 True", content)
+
+
+def test_symbol_follows_the_loaded_code_its_constants_and_its_fields_but_no_file(tmp_path):
+    def name(expression="left - right", factor=1, fields="left right"):
+        source = f"def inner(left, right): return {expression}\ndef outer(pair): return FACTOR * inner(*pair)"
+        names = {"FACTOR": factor}
+        exec(compile(source, str(tmp_path / "kernel.py"), "exec"), names)  # noqa: S102
+        return name_symbol(names["outer"], (tuple, (namedtuple("Pair", fields), int, int)))  # noqa: PYI024
+
+    original = name()
+    (tmp_path / "kernel.py").write_text("# An update has replaced the file.")
+    assert name() == original
+    others = [name("left + right"), name("right - left"), name(factor=3), name(fields="right left")]
+    others += [name("left - 1"), name("left - 2"), name(factor=np.arange(2000)), name(factor=np.arange(2000) % 1999)]
+    assert len({original, *others}) == 9
 
 
 @pytest.mark.slow
-def test_outdated_file_is_not_loaded(run, tmp_path):
-    assert [run(), run(FACTOR="3"), run(FIELDS="right left")] == ["2 True", "6 True", "-2 True"]
-    (tmp_path / "other.py").write_text(OTHER.replace("left - right", "left + right + 0"))
-    assert run() == "8 True"
-
-
-@pytest.mark.slow
-def test_update_under_a_running_process_does_not_spoil_later_ones(run, tmp_path):
-    update = "import other; open(other.__file__, 'a').write('def subtract(left, right): return 0')\n"
-    (tmp_path / "other.py").write_text(OTHER + "\n")
-    (tmp_path / "program.py").write_text(PROGRAM.replace("print(", update.replace("0')", "0\\n')") + "print("))
-    assert [run(), run()] == ["2 True", "0 True"]
-
-
 def test_kernel_runs_and_warns_if_no_folder_can_be_written(run, tmp_path):
-    result, warning = run(NUMBA_CACHE_DIR=str(tmp_path / "other.py" / "cache")).splitlines()
+    result, warning = run(NUMBA_CACHE_DIR=str(tmp_path / "program.py" / "cache")).splitlines()
     assert (result, "NUMBA_CACHE_DIR" in warning) == ("2 True", True)
 
 

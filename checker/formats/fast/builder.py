@@ -292,7 +292,7 @@ class FastHistoryBuilder:
         """Fills a column up with its default, and returns it."""
         filled = self._columns.get(name, np.empty(0, np.int8 if name == "type" else np.int64))
         if len(filled) < self._row_count:
-            memory = filled.base
+            memory: Any = filled.base
             if memory is None or len(memory) < self._row_count:
                 memory = np.empty(_GROWTH_FACTOR * self._row_count, filled.dtype)
                 memory[: len(filled)] = filled

@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 
 from ...garbage_collection import pause_cycle_collector
-from ...history import INFO, NEMESIS, History, get_event_process
+from ...history import NEMESIS, History, get_event_process
 from ...ignored_input import IgnoredKind
 from ...value_interning import Integers
 from ..input_limits import exempt_from_memory_budget
@@ -147,7 +147,7 @@ class _Reader:
                 case [dict(raw_event)]:
                     fields = strip_edn_keyword_colons(raw_event)
                     is_nemesis = get_event_process(fields) == NEMESIS
-                    events.put(offset, FastEvent(INFO, NEMESIS) if is_nemesis else convert_event(fields))
+                    events.put(offset, FastEvent("info", NEMESIS) if is_nemesis else convert_event(fields))
                 case [other] if other is OTHER_LOG_LINE:
                     self._builder.skipped.add(IgnoredKind.LINE, OTHER_LOG_LINES, number)
                 case _:

@@ -85,7 +85,7 @@ class _Distinct(NamedTuple):
     packed: Bytes
     starts: Integers  # of each item and of the candidate
     slots: npt.NDArray[np.int32]  # a hash table of indexes plus 1, with linear probing
-    count: Integers  # has one entry
+    length: Integers  # has one entry, which counts the items
 
 
 def scan_lines(block: bytes, syntax: int) -> ScannedLines:
@@ -116,7 +116,7 @@ def _allocate(text: Bytes) -> tuple[_Distinct, _Distinct, Integers]:
 
 
 def _finish(items: _Distinct) -> memoryview:
-    count = int(items.count[0])
+    count = int(items.length[0])
     items.packed[:_LONG_HEADER_BYTES] = (_ARRAY32, *count.to_bytes(_LONG_HEADER_BYTES - 1))
     return items.packed[: items.starts[count]].data
 
@@ -148,7 +148,7 @@ def _scan_event(
     syntax: int,
 ) -> tuple[int, int]:
     """Writes a candidate for the templates. Returns the position after the event, and the candidate's end."""
-    out, start = templates.packed, templates.starts[templates.count[0]]
+    out, start = templates.packed, templates.starts[templates.length[0]]
     size, count, seen_fields, tab_count = start + _MAP_HEADER_BYTES, 0, 0, 0
     if syntax != COLUMNS:
         position = skip_spaces(text, position, syntax)
@@ -244,7 +244,7 @@ def _read_value(
         if end != REFUSED or syntax == COLUMNS:
             return end, label_size, 0
     is_picked = field == _KEY or field == _VALUE
-    target, start = (values.packed, values.starts[values.count[0]]) if is_picked else (out, size)
+    target, start = (values.packed, values.starts[values.length[0]]) if is_picked else (out, size)
     end, target_size, shape = pack_value(text, position, target, start, stack, syntax)
     if end == REFUSED or (is_label and shape > PLAIN_LIST):  # An extension may hide a colon.
         return REFUSED, size, 0
@@ -261,7 +261,7 @@ def _read_value(
 
 def _intern(items: _Distinct, end: int) -> int:
     """Returns the index of the candidate, and keeps it if it is new."""
-    packed, starts, slots, count = items.packed, items.starts, items.slots, items.count[0]
+    packed, starts, slots, count = items.packed, items.starts, items.slots, items.length[0]
     start, digest = starts[count], 0
     for position in range(start, end):
         digest = 257 * digest + peek(packed, position)
@@ -277,5 +277,5 @@ def _intern(items: _Distinct, end: int) -> int:
             if difference == 0:
                 return int(index)
         slot = (slot + 1) & mask
-    slots[slot], starts[count + 1], items.count[0] = count + 1, end, count + 1
+    slots[slot], starts[count + 1], items.length[0] = count + 1, end, count + 1
     return int(count)

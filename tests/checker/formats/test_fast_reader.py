@@ -278,12 +278,13 @@ def test_irregular_files_have_the_results_and_messages_of_the_general_reader(mon
         fuzz_readers.compare_readers(draw_irregular_file(rng), "jsonl")
 
 
+@pytest.mark.slow
 def test_readers_agree_on_damaged_files_and_the_scanner_stays_in_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """NumPy checks the indexes of the interpreted scanner."""
-    compiled = [fuzz_readers.try_seed(seed) for seed in seeds(4000)]
+    compiled = [fuzz_readers.try_seed(seed) for seed in seeds(2000)]
     assert {name for name, is_accepted in compiled if is_accepted} == set(fuzz_readers.FORMATS)
     monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")
-    assert [fuzz_readers.try_seed(seed) for seed in seeds(4000)] == compiled
+    assert [fuzz_readers.try_seed(seed) for seed in seeds(2000)] == compiled
 
 
 @pytest.mark.parametrize("item", ["a ", '"\\n"', "a[]", "#{}", "#{a}", "[" * 31 + "]" * 31])

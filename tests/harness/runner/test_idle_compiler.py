@@ -6,7 +6,7 @@ import psutil
 import pytest
 
 from splitbrain.checker import precompile
-from splitbrain.harness.runner import idle_compiler, run
+from splitbrain.harness.runner import idle_compiler, real_cluster_session, run
 from tests.support.harness import crashing_store
 from tests.support.harness.real_time_polling import wait_until
 
@@ -59,8 +59,8 @@ def test_compiler_works_beside_the_nodes_and_does_not_delay_the_verdict(splitbra
     monkeypatch.setattr(idle_compiler, "PROGRAM", "import time; time.sleep(600)")
     monkeypatch.setattr(idle_compiler, "MIN_OPS_FOR_COMPILER", 100)
     monkeypatch.setattr(idle_compiler.os, "sched_setscheduler", lambda *_: wait_until(list_compilers))
-    for name in ("run_scenario_on_cluster", "analyze_run"):
-        monkeypatch.setattr(run, name, count_compilers_before(getattr(run, name)))
+    for module, name in ((real_cluster_session, "run_all_test_phases"), (run, "analyze_run")):
+        monkeypatch.setattr(module, name, count_compilers_before(getattr(module, name)))
     options = ["--nodes=1", "--faults=none", "--rate=30", "--time=10", "--skip-adapter-check"]
     assert splitbrain("run", f"--system={crashing_store.__file__}", *options, cwd=tmp_path).returncode == 0
     assert counts == [1, 0]

@@ -202,8 +202,8 @@ TWINS = [
     Mutant(
         "a return is ordered before an invocation with the same timestamp",
         "splitbrain.checker.history",
-        "endpoints.sort()",
-        "endpoints.sort(key=lambda endpoint: (endpoint[0], -endpoint[1]))",
+        "key=times.__getitem__",
+        "key=lambda endpoint: (times[endpoint], -endpoint)",
         "operations that share a timestamp are concurrent; ordering them causes false alarms with coarse clocks",
         "stamps",
     ),
@@ -462,8 +462,8 @@ KERNELS = [
     Mutant(
         "resolving indeterminate operations: all of them are dropped",
         _SETTLING,
-        "dropped.append(info_ops[~is_observable])",
-        "dropped.append(info_ops)",
+        "dropped = info_ops[~is_observable]",
+        "dropped = info_ops",
         "dropping an indeterminate operation whose effect was observed makes a valid history look invalid",
     ),
     Mutant(
