@@ -6,6 +6,7 @@ import runpy
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -43,7 +44,7 @@ def test_interrupted_prepare_ends_with_the_programs_that_it_has_started(tmp_path
         raise KeyboardInterrupt
 
     children = []
-    command = ["sh", "-c", f"echo $$ > {tmp_path}/pid; exec sleep 100"]
+    command = ["sh", "-c", f"echo $$ > {tmp_path}/pid; exec sleep 1000"]
     (tmp_path / "my_store.py").write_text(
         "import subprocess\nfrom splitbrain.systems import System\n"
         f"class Store(System):\n    def prepare(self): subprocess.run({command})\n"
@@ -51,7 +52,11 @@ def test_interrupted_prepare_ends_with_the_programs_that_it_has_started(tmp_path
     monkeypatch.setattr(loader_process, "_read_until_closed", interrupt)
     with pytest.raises(KeyboardInterrupt):
         find_and_set_up_adapter(str(tmp_path / "my_store.py"), "", {"cluster": "local"}, print, ())
-    wait_until(lambda: tree.have_all_exited({children[0].pid}))
+    try:
+        wait_until(lambda: tree.have_all_exited({children[0].pid}))
+    finally:
+        with suppress(psutil.NoSuchProcess):
+            children[0].kill()
 
 
 ADAPTER_WITH_SETTINGS = """
