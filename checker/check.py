@@ -355,6 +355,7 @@ class _InterpretationSearch:
     ) -> Verdict:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
+        verdict.reason = verdict.reason.removesuffix(_UNKNOWN_ADVICE)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
         # A history with ambiguous results is checked several times, once for each possible meaning. If Ctrl-C
         # interrupted such a check, report "unknown" even if it found a violation: the history might be valid under

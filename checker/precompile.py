@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import sys
+import time
 
 from .budget import Budget, BudgetMeter
 from .history import OK, History, Op
@@ -105,11 +106,11 @@ def _disable_compile_notice() -> None:
 
 def main() -> int:
     """Compiles all of the checker's kernels, prints how long that took, and returns the exit status."""
-    meter = BudgetMeter(Budget(seconds=None))
+    started = time.monotonic()
     _disable_compile_notice()
-    print("compiling the search ... ", end="", flush=True)
+    print("compiling the checker's loops, which may take a minute ... ", end="", flush=True)
     succeeded = compile_all_kernels()
-    print(f"{meter.elapsed_seconds():.1f} s")
+    print(f"{time.monotonic() - started:.1f} s")
     if succeeded:
         return 0
     return 1

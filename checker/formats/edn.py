@@ -37,6 +37,7 @@ _CONSTANTS = {"nil": None, "true": True, "false": False}
 _NAMED_CHARACTERS = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
 _CHARACTER_CODE = re.compile(r"u([0-9a-fA-F]{4})|o([0-7]{1,3})")
 _CLOSING_BRACKETS = {"(": ")", "[": "]", "{": "}", "#{": "}"}
+_LINE_WITH_MAP = re.compile(r"\n[ \t,]*(?:#[\w.]+ ?)?\{.*\}")
 _DISCARD = "#_"
 """This token tells the parser to skip the next form."""
 
@@ -76,6 +77,16 @@ class _EdnParser:
 
     def remaining_text(self) -> str:
         return self._text[self._position :]
+
+    def parse_event(self, token: str) -> Any:
+        """Like `parse_value`. An event that is cut short swallows those in later lines, so the error names its own."""
+        line, start = self.current_line(), self._position
+        try:
+            return self.parse_value(token)
+        except EdnError as error:
+            if _LINE_WITH_MAP.search(self._text, start, len(self._text) if error.at_end else self._token_start + 1):
+                raise EdnError("the event in this line does not end before the next one", line, at_end=False) from None
+            raise
 
     def parse_value(self, token: str) -> Any:
         """Parses the value that starts with `token`."""
@@ -193,7 +204,7 @@ def parse_top_level_values(text: str) -> Iterator[tuple[int, Any]]:
         elif token == closing_bracket:
             is_closed = True
         else:
-            yield parser.current_line(), parser.parse_value(token)
+            yield parser.current_line(), parser.parse_event(token)
     if closing_bracket is not None and not is_closed:
         problem = f"the text ends inside the history: expected {closing_bracket!r}"
         raise EdnError(problem, parser.current_line(), at_end=True)

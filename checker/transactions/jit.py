@@ -13,6 +13,8 @@ _THRESHOLD_STACK = [20_000]
 """A stack of thresholds, of which the last one applies: a call with fewer elements in its arrays is interpreted."""
 _ELEMENTS_TO_LOAD = 100_000
 """Larger calls are interpreted too, until they add up to this many elements, which take as long as loading llvmlite."""
+_ELEMENTS_TO_COMPILE, _CALL_TO_COMPILE = 1_000_000, 150_000
+"""Compiling a kernel takes a second or two. It pays after this many elements, or for a history with such a call."""
 _elements_by_kernel: Counter[Callable[..., int]] = Counter()
 
 
@@ -63,7 +65,12 @@ def _is_worth_compiled_code(kernel: Callable[..., int], element_count: int) -> b
     if element_count < _THRESHOLD_STACK[-1]:
         return False
     _elements_by_kernel[kernel] += element_count
-    return _elements_by_kernel[kernel] >= _ELEMENTS_TO_LOAD or len(_THRESHOLD_STACK) > 1
+    total = _elements_by_kernel[kernel]
+    if len(_THRESHOLD_STACK) > 1 or total >= _ELEMENTS_TO_COMPILE or element_count >= _CALL_TO_COMPILE:
+        return True
+    from ..machine_code import kernels
+
+    return total >= _ELEMENTS_TO_LOAD and kernels.kernel(kernel).is_ready()
 
 
 def _find_arrays_in_arguments(arguments: tuple[Any, ...]) -> list[Any]:

@@ -285,3 +285,17 @@ def test_jepsen_store_folder_is_read_from_its_best_history_file(tmp_path: Path) 
         load(run)
     with pytest.raises(FileNotFoundError, match=f"name one folder in it, such as {run}"):
         load(tmp_path / "register")
+
+
+@pytest.mark.parametrize("opening, closing", [("", ""), ("[", "]")])
+@pytest.mark.parametrize("allow_torn_tail", [False, True])
+@pytest.mark.parametrize("damaged", ["{:process 1, :type :invoke, :f :read, :va", "{:process 1, :value [1 [2"])
+def test_edn_event_that_is_cut_in_the_middle_of_the_file_is_no_torn_tail(opening, closing, allow_torn_tail, damaged):
+    write = ["{:process 0, :type :invoke, :f :write, :value 1}", "{:process 0, :type :ok, :f :write, :value 1}"]
+    with pytest.raises(HistoryError, match="line 3: not EDN: the event in this line does not end") as caught:
+        load_from_bytes(
+            (opening + "\n".join([*write, damaged, *write]) + closing).encode(), allow_torn_tail=allow_torn_tail
+        )
+    assert not caught.value.answers
+    for tail in (damaged, damaged.replace(", ", ",\n ")):
+        assert len(load_from_bytes((opening + "\n".join([*write, tail])).encode(), allow_torn_tail=True)) == 1
