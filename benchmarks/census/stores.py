@@ -130,7 +130,7 @@ def _spoil_transaction(event: Event, _earlier: Event) -> Event | None:
 
 
 def _spoil_set(event: Event, _earlier: Event) -> Event | None:
-    return {"value": [*event["value"], -1]} if event["f"] == "read" else None
+    return {"value": [*event["value"], event["value"][0]]} if event["f"] == "read" else None
 
 
 def _spoil_watch(event: Event, _earlier: Event) -> Event | None:
