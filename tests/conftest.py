@@ -99,15 +99,14 @@ class UnmarkedSlowTests:
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Uses a second worker per core only where many tests wait for clusters, since each worker collects all tests.
+    """Uses two workers per core, since many tests wait for clusters.
 
     Tests that are named on the command line run in this process, which starts sooner.
     """
     cores = count_available_cores()
     if cores == 1 or config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return 0
-    workers_per_core = 2 if config.getoption("thorough") or config.getoption("extra") else 1
-    return min(workers_per_core * cores, MAX_WORKERS)
+    return min(2 * cores, MAX_WORKERS)
 
 
 class GroupScheduler(LoadGroupScheduling):
