@@ -15,7 +15,7 @@ that contradict each other.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Hashable, Iterable, Sequence
 from typing import NamedTuple
 
@@ -30,7 +30,7 @@ from ..fate.evidence import has_enough_readers
 from ..fate.record import RULE_BY_ANOMALY
 from ..fate.trace import get_end
 from ..history import FAIL, OK, Op, freeze
-from ..models.base import Model
+from ..models.base import NOTHING, Model
 from ..models.lists import AppendList
 from ..models.queues import ElementContainer
 from ..models.registers import Register
@@ -201,26 +201,43 @@ class _ReadAnalysis:
     def _check_allowing_stale(self, reads: Sequence[Op]) -> Outcome:
         """Checks the linearizability of `reads` and all updates, but allows the reads to be stale.
 
-        To allow that, the invocations of the reads are moved to the start of the history.
+        To allow that, each read is invoked as early as it could have seen its result.
         """
+        starts = [0] * len(reads)
         if is_builtin_model(self._model):
-            # Of equal reads, only the first to return matters: the others can take effect with it. Hundreds of
-            # concurrent reads would be too many for the compiled searches.
+            # Hundreds of concurrent reads would be too many for the searches. Of equal reads, only the first to return
+            # matters: the others can take effect with it.
             latest_first = Problem(self._model, sorted(reads, key=get_end, reverse=True))
             reads = list(dict(zip(latest_first.classes, latest_first.operations, strict=True)).values())
-        # To let the reads be stale, pretend that they all began at the start of the history. Two events must not share
-        # a position, so every other event moves later by the number of reads.
-        read_invocations = {op.invoked: index for index, op in enumerate(reads)}
-        shift = len(reads)
+            starts = self._list_earliest_starts(reads)
+        # Two events must not share a position, so each read's invocation moves all later events on by one.
+        moved = sorted(zip(starts, (op.invoked for op in reads), strict=True))
+        read_invocations = {invoked: start + index for index, (start, invoked) in enumerate(moved)}
+        starts.sort()
         operations = []
         for op in self._combine_reads_with_updates(reads):
             returned = op.returned
             if returned is not None:
-                returned += shift
-            invoked = read_invocations.get(op.invoked, op.invoked + shift)
+                returned += bisect_right(starts, returned)
+            invoked = read_invocations.get(op.invoked, op.invoked + bisect_right(starts, op.invoked))
             operations.append(replace(op, invoked=invoked, returned=returned))
         operations.sort(key=lambda op: op.invoked)
         return self._check_linearizability(operations)
+
+    def _list_earliest_starts(self, reads: Sequence[Op]) -> list[int]:
+        """Returns for each read the invocation of the first update that can produce its result, or else 0."""
+        model, updates = self._model, Problem(self._model, self._updates)
+        first_invocations: dict[object, int] = {}
+        for invoked, effect in zip(updates.invoked, updates.effects, strict=True):
+            if effect is None:
+                return [0] * len(reads)
+            first_invocations[effect.produces] = min(invoked, first_invocations.get(effect.produces, invoked))
+        return [
+            min(op.invoked, first_invocations.get(effect.requires, 0))
+            if (effect := model.effect(op)) and effect.requires is not NOTHING and model.step(model.init, op) is None
+            else 0
+            for op in reads
+        ]
 
     def _find_reads_missing_update(self) -> Sequence[Op]:
         """Looks for a lost update: the final reads all return the same result, which misses an acknowledged update.

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checker import Budget, History, Verdict, check, make_model, rules
+from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.explain import worst_violation
 from splitbrain.checker.fate import classifier
 
@@ -137,3 +138,30 @@ def test_array_code_classifies_a_large_register_like_the_general_code(
     assert expected.rule == actual.rule == (planted or rules.STALE)
     assert expected.explanation == actual.explanation
     assert expected.core == actual.core
+
+
+def allow_stale_reads(history: History, model: str) -> str:
+    analysis = worst_violation._ReadAnalysis(make_model(model), list(history), BudgetMeter(Budget(seconds=None)))
+    return type(analysis._check_allowing_stale(analysis._reads)).__name__
+
+
+def test_stale_read_that_starts_with_its_update_has_the_verdict_of_one_that_starts_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rng = Random(1)
+    calls = ["r", "r1", "r2", "r3", "r3", "w1", "w2", "w2?", "w3?", "w3!", "c1-2", "c2-3?", "c3-3", "c3-1"]
+    histories = [
+        parse_history(" ".join(f"{process}{rng.choice(calls)}" for process in range(rng.randint(2, 9))))
+        for _ in range(500)
+    ]
+    outcomes = [allow_stale_reads(history, "cas-register") for history in histories]
+    monkeypatch.setattr(worst_violation._ReadAnalysis, "_list_earliest_starts", lambda _, reads: [0] * len(reads))
+    assert outcomes == [allow_stale_reads(history, "cas-register") for history in histories]
+    assert min(outcomes.count("Valid"), outcomes.count("Invalid")) > 50
+
+
+def test_stale_reads_of_different_values_do_not_all_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
+    checked = []
+    monkeypatch.setattr(worst_violation._ReadAnalysis, "_check_linearizability", lambda _, ops: checked.extend(ops))
+    allow_stale_reads(parse_history(" ".join(f"0w{value} 1r{value}" for value in range(100))), "cas-register")
+    assert max(sum(other.invoked <= op.invoked < other.returned for other in checked) for op in checked) == 2
