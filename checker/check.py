@@ -354,8 +354,7 @@ class _InterpretationSearch:
         self, history: History, model: Model, key_checks: list[KeyCheck], meter: BudgetMeter
     ) -> Verdict:
         _mark_keys_interrupted(key_checks)
-        verdict = _merge_key_verdicts(history, model, key_checks)
-        verdict.reason = verdict.reason.removesuffix(_UNKNOWN_ADVICE)
+        verdict = _merge_key_verdicts(history, model, key_checks, is_interrupted=True)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
         # A history with ambiguous results is checked several times, once for each possible meaning. If Ctrl-C
         # interrupted such a check, report "unknown" even if it found a violation: the history might be valid under
@@ -562,13 +561,17 @@ def _add_explanation(
         verdict.explanation_seconds = round(stopwatch.elapsed_seconds(), 6)
 
 
-def _merge_key_verdicts(history: History, model: Model, key_checks: Sequence[KeyCheck]) -> Verdict:
+def _merge_key_verdicts(
+    history: History, model: Model, key_checks: Sequence[KeyCheck], *, is_interrupted: bool = False
+) -> Verdict:
     """Returns the verdict on the whole history, which is the worst verdict of any key."""
     overall = worst_verdict(key_check.verdict for key_check in key_checks)
     decisive = [key_check for key_check in key_checks if key_check.verdict == overall]
     reason = ""
     if overall == UNKNOWN:
         reason = _describe_undecided_keys(decisive)
+        if not is_interrupted and not decisive[0].result.raised_exception:
+            reason += _UNKNOWN_ADVICE
     return Verdict(
         verdict=overall,
         reason=reason,
@@ -587,6 +590,4 @@ def _describe_undecided_keys(undecided: Sequence[KeyCheck]) -> str:
         reason = f"key {format_frozen_value(first.key)}, {reason}"
     if len(undecided) > 1:
         reason += f"; {len(undecided) - 1} more keys are undecided"
-    if not first.result.raised_exception:
-        reason += _UNKNOWN_ADVICE
     return reason

@@ -119,6 +119,7 @@ def test_step_budget_is_deterministic() -> None:
     assert [verdict.verdict for verdict in verdicts] == ["unknown", "unknown"]
     assert verdicts[0].reason == verdicts[1].reason
     assert "the budget of 3,000 steps was used up by the algorithm" in verdicts[0].reason
+    assert "a larger budget may decide it" in verdicts[0].reason
 
 
 @pytest.mark.thorough

@@ -204,6 +204,7 @@ def test_interrupted_check_reports_its_partial_verdict(workers: int, read_result
     assert bool(verdict.core) == (expected == "invalid")
     rows = {row["key"]: (row["verdict"], row["reason"]) for row in verdict.per_key}
     assert list(rows.values()).count(("unknown", "interrupted (not tried)")) == 1
+    assert "a larger budget" not in verdict.reason
 
 
 def test_unknown_function_is_rejected_before_workers_start() -> None:
